@@ -623,3 +623,11 @@ watchdog:
 		t.Errorf("got %+v, faults %v\nwant %+v, faults %v", one.Config.Backends, one.Faults, two.Config.Backends, two.Faults)
 	}
 }
+
+// TestChoicesAreNotHidden checks that a value that may be secret is hidden without the list of valid values.
+func TestChoicesAreNotHidden(t *testing.T) {
+	got := Parse("f", []byte("pool: {password: x, mode: zqx}\n")).Faults.Error()
+	if want := "pool.mode: want session | transaction, got (hidden: may be secret)"; !strings.Contains(got, want) {
+		t.Errorf("the errors are %q, want %q among them", got, want)
+	}
+}

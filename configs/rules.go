@@ -24,7 +24,8 @@ func oneOf[T ~string](v validator, path string, got T, allowed ...T) {
 		}
 		words[i] = string(a)
 	}
-	v.fault(path, "want %s, got %q", strings.Join(words, " | "), got)
+	// The choices are part of the format, because all arguments are hidden if the value may be a secret.
+	v.fault(path, "want "+strings.Join(words, " | ")+", got %q", got)
 }
 
 func (v validator) between(path string, got, least, most int) {
