@@ -249,7 +249,7 @@ func (a *accountQueries) fillFromCache(q *accountQuery) (all bool) {
 func (a *accountQueries) queryServer(b cluster.Backend, names []auth.AccountName) ([]*auth.Access, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), a.monitor.connector.Patience)
 	defer cancel()
-	t, err := a.monitor.connector.deps.Term(b)
+	t, err := a.monitor.term(b)
 	if err != nil {
 		return nil, err
 	}

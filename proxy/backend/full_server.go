@@ -81,13 +81,12 @@ func awaitsUpgradedPrimary(s *cluster.State, err error) bool {
 		slices.ContainsFunc(s.Backends, func(b cluster.Backend) bool { return b.Rebuild })
 }
 
-// onAnyForLogin is like onAnyIn, but waits up to fullServerWait for a free connection slot, as the client would in
-// its pool. It also waits that long for the primary of a committed upgrade, and briefly for a lease.
-func (m *monitor) onAnyForLogin(ctx context.Context, database string, query func(context.Context, *MonitorConn) error) error {
+// retryForLogin calls lookUp until it succeeds or fails for a lasting reason, and returns its last error. It waits up to
+// fullServerWait for a free connection slot, as the client would in its pool. It also waits that long for the primary
+// of a committed upgrade, and briefly for a lease.
+func (m *monitor) retryForLogin(ctx context.Context, lookUp func() error) error {
 	for began := time.Now(); ; {
-		attempt, cancel := context.WithTimeout(ctx, authQueryTimeout)
-		err := m.onAnyIn(attempt, database, query)
-		cancel()
+		err := lookUp()
 		temporary := isServerFull(err) || awaitsLease(err) || awaitsUpgradedPrimary(m.connector.deps.State(), err)
 		if !temporary || time.Since(began) >= fullServerWait {
 			return err
@@ -100,18 +99,26 @@ func (m *monitor) onAnyForLogin(ctx context.Context, database string, query func
 	}
 }
 
-// AwaitAccess returns the result of lookUp for a client's login. An upgrade invalidates the cached results and leaves
-// no standby to ask, so a lookup that finds nothing is then repeated for up to fullServerWait.
-func (c *Connector) AwaitAccess(ctx context.Context, lookUp func() *auth.Access) *auth.Access {
-	for began := time.Now(); ; {
-		access := lookUp()
-		if access != nil || !awaitsUpgradedPrimary(c.deps.State(), auth.ErrNoServer) || time.Since(began) >= fullServerWait {
-			return access
-		}
-		select {
-		case <-time.After(fullServerPause):
-		case <-ctx.Done():
+// onAnyForLogin is like onAnyIn, but retries as retryForLogin does.
+func (m *monitor) onAnyForLogin(ctx context.Context, database string, query func(context.Context, *MonitorConn) error) error {
+	return m.retryForLogin(ctx, func() error {
+		attempt, cancel := context.WithTimeout(ctx, authQueryTimeout)
+		defer cancel()
+		return m.onAnyIn(attempt, database, query)
+	})
+}
+
+// AwaitAccess returns the result of lookUp for a client's login. It repeats a lookup that finds nothing while the
+// member is about to get a lease, and during an upgrade, which invalidates the cached results and leaves no standby to ask.
+func (c *Connector) AwaitAccess(ctx context.Context, lookUp func() *auth.Access) (access *auth.Access) {
+	_ = c.monitor.retryForLogin(ctx, func() error { // after an error, access is nil
+		if access = lookUp(); access != nil {
 			return nil
 		}
-	}
+		if since := c.monitor.noTermSince.Load(); since != nil {
+			return &noTermError{auth.ErrNoServer, *since}
+		}
+		return auth.ErrNoServer
+	})
+	return access
 }

@@ -5,9 +5,12 @@ import (
 	"errors"
 	"net"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
+	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
 // TestLookupsWaitForLease checks that a lookup outlasts the moment before a lease, and that only the first lookups of
@@ -52,4 +55,32 @@ func TestLookupsWaitForLease(t *testing.T) {
 	if attempts, err := lookUp(1); err != nil || attempts != 2 {
 		t.Errorf("just before a later lease: %d attempts and error %v, want 2 and none", attempts, err)
 	}
+}
+
+// TestAccessWaitsForLease checks that the lookup of an uncached role is repeated while the first lease is expected.
+func TestAccessWaitsForLease(t *testing.T) {
+	c := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
+	c.deps.State = func() *cluster.State {
+		return &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}}}
+	}
+	c.deps.Term = func(cluster.Backend) (Term, error) { return nil, errors.New("no lease") }
+	synctest.Test(t, func(t *testing.T) {
+		// lookUp finds the role at the second attempt.
+		lookUp := func() *auth.Access {
+			attempts := 0
+			return c.AwaitAccess(t.Context(), func() *auth.Access {
+				if attempts++; attempts > 1 {
+					return new(auth.Access)
+				}
+				return c.Access(t.Context(), auth.AccountName{User: "app", Database: "app"})
+			})
+		}
+		if lookUp() == nil {
+			t.Error("just before the first lease, the result is nil, want the role")
+		}
+		time.Sleep(leaseWait)
+		if got := lookUp(); got != nil {
+			t.Errorf("long without a lease, the result is %+v, want nil", got)
+		}
+	})
 }
