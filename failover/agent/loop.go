@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"reflect"
@@ -26,9 +27,10 @@ type loop struct {
 	readyWaiters []chan struct{}
 
 	task           *task
-	lastAction     Action    // action of the running task, or else of the last task
-	taskEndedAt    time.Time // when the last task ended
-	mayHaveStopped bool      // true if a step may have stopped the server since it was last seen running
+	lastProgress   *taskProgress // progress of the last task that has ended
+	lastAction     Action        // action of the running task, or else of the last task
+	taskEndedAt    time.Time     // when the last task ended
+	mayHaveStopped bool          // true if a step may have stopped the server since it was last seen running
 	// dataDirMissingAt is when the data directory was last seen to be missing. It is used to detect that
 	// someone else has filled the directory, and is reset to zero when a task of the agent ends or the server
 	// runs.
@@ -413,7 +415,7 @@ func (l *loop) taskEnded(err error) {
 	s := l.task.step
 	cancelled := l.task.ctx.Err() != nil
 	l.task.cancel()
-	l.task = nil
+	l.task, l.lastProgress = nil, &l.task.progress
 	if _, ok := errors.AsType[*unconfirmedError](err); ok && !confirmsAfterStop(s.Action) {
 		// The leader did not confirm the step, so it changed nothing and the last inspection is still valid.
 		// Requiring a new inspection would delay the retry, because inspecting a hung server takes longer
@@ -562,7 +564,7 @@ func (l *loop) report() {
 		}
 	}
 	if l.task != nil || !l.fresh && l.lastAction != ActionNone {
-		r.Task, r.Trouble = l.lastAction.String(), ""
+		r.Task, r.Trouble, r.progress = l.lastAction.String(), "", cmp.Or(r.progress, l.lastProgress)
 		if mayStopServer(l.lastAction) {
 			// The step may stop the server, and the last inspection may predate it. So do not report a
 			// completed restart, and report a server that is down as busy.

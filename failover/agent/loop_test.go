@@ -76,11 +76,15 @@ func TestReportAfterStep(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	l.task, l.lastAction = &task{step: Step{Action: ActionRebuild}, ctx: ctx, cancel: cancel}, ActionRebuild
+	l.task.progress.set(1, "")
 	look(cluster.ServerStopped, errors.New("the control file is being replaced"))
 	l.taskEnded(nil)
 	l.report()
 	if r := a.Local(); r.Task != "rebuild" || r.Trouble != "" || r.Server != cluster.ServerBusy {
 		t.Errorf("after a rebuild that nobody has looked at: %+v", *r)
+	}
+	if got := a.Local().Progress; got != 1 {
+		t.Errorf("the progress of the finished rebuild is %v, want 1", got)
 	}
 	look(cluster.ServerStandby, nil)
 	if r := a.Local(); r.Task != "" || r.Trouble != "" || r.Server != cluster.ServerStandby {
