@@ -65,10 +65,12 @@ func (p *pass) detailChanged(now, before cluster.Problem) bool {
 
 // clearDelayFor returns how long a problem must be absent before it is ended. The delay is short for
 // ProblemWritesFail, which must not outlast the agent's next inspection. It is also short for problems that
-// an operator fixes with a command, because those do not recur by themselves.
+// an operator fixes with a command, because those do not recur by themselves, and for ProblemNoReaders, which the
+// members report only after it has lasted for some time.
 func clearDelayFor(kind cluster.ProblemKind) time.Duration {
 	if slices.Contains([]cluster.ProblemKind{
 		cluster.ProblemWritesFail, cluster.ProblemGuaranteeVoid, cluster.ProblemDurability, cluster.ProblemCommandLine, cluster.ProblemArchiveHole,
+		cluster.ProblemNoReaders,
 	}, kind) {
 		return time.Second
 	}
