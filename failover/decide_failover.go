@@ -196,9 +196,14 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 	}
 	best, why := p.choose(candidates, old.Name)
 	if best == nil {
-		return &cause.Cause{Code: cause.NoCandidate, Inner: why}
+		why = &cause.Cause{Code: cause.NoCandidate, Inner: why}
+		// Name the repeat rule first. While it refuses a failover, the standbys may cease to be synchronous.
+		if repeated := p.whyNotReplaced(old, nil, nil); repeated != nil {
+			return &cause.Cause{Code: cause.Both, Inner: repeated, Next: why}
+		}
+		return why
 	}
-	if why := p.whyNotReplaced(old, *best, candidates); why != nil {
+	if why := p.whyNotReplaced(old, best, candidates); why != nil {
 		return why
 	}
 	// The remaining checks postpone the failover if it is better to wait for the old primary to return. It

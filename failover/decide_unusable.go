@@ -194,8 +194,8 @@ func (p *pass) reachedByMajority(b *cluster.Backend) bool {
 }
 
 // whyNotReplaced returns the reason why an unusable primary should not be replaced by the best standby, or nil
-// if there is none.
-func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, candidates []candidate) *cause.Cause {
+// if there is none. best is nil if no standby can be promoted.
+func (p *pass) whyNotReplaced(old *cluster.Backend, best *candidate, candidates []candidate) *cause.Cause {
 	// An operator has asked for the replacement, with promote --accept-loss or by detaching the primary.
 	if p.acceptedStandby() != "" || old.Status == cluster.StatusDetached {
 		return nil
@@ -210,13 +210,13 @@ func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, candidates [
 		}
 		return repeatRefusal(c, old, command)
 	}
-	if !unusable {
+	if !unusable || best == nil {
 		return nil
 	}
 	if best.unfit {
 		return cause.Quote(best.name + " cannot write either, or a majority does not reach it")
 	}
-	lag, _ := p.excessiveLag(best, candidates, old, false)
+	lag, _ := p.excessiveLag(*best, candidates, old, false)
 	return cause.Quote(lag)
 }
 
