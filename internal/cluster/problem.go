@@ -294,7 +294,8 @@ func (k ProblemKind) resolvedText() string {
 	case ProblemCommandLine:
 		return "the server's command line no longer overrides its configuration files"
 	case ProblemUnprepared:
-		return "all prerequisites for failover are met"
+		// The problem also ends if the server that it names can no longer be checked.
+		return "the missing prerequisite for failover is no longer reported"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
 		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemUnknown:
 	}
