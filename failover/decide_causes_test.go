@@ -73,7 +73,7 @@ func checkSameStates(t *testing.T, format int, which func(cause.Code) bool, chec
 func TestRewordingChangesNoDecision(t *testing.T) {
 	failovers := 0
 	all := func(code cause.Code) bool { return code != cause.Quoted }
-	checkSameStates(t, cluster.FifthRelease, all, func(pos string, s *cluster.State, _ string) {
+	checkSameStates(t, cluster.Format, all, func(pos string, s *cluster.State, _ string) {
 		for _, e := range append(diagnosis.PublicState(s).Events, s.Events...) {
 			if e.Kind != cluster.EventFailoverBegins {
 				continue

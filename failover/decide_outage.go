@@ -180,6 +180,8 @@ func (p *pass) causeOf(member string, f *cluster.Failure) *cause.Cause {
 		return &cause.Cause{Code: cause.PrimaryDown, Primary: primary.Name}
 	case f.Step == cluster.StepNoLease:
 		return &cause.Cause{Code: cause.NoLease, Member: member}
+	case f.Certificate:
+		return &cause.Cause{Code: cause.CertificateRejected, Primary: primary.Name, Member: member}
 	case f.LoginRefused():
 		return &cause.Cause{Code: cause.MonitorRefused, Primary: primary.Name, Member: member}
 	case slices.Contains(p.views[primary.Name].failed, member):

@@ -133,7 +133,7 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 
 // parseOutcome parses the words after "writes". ok=SECONDS is the time since a probe succeeded, and assumed,
 // served and wrote set the Outcome fields of those names. STEP=SECONDS is how long that step has been
-// failing, optionally with code=SQLSTATE, hangs, stuck=SECONDS, storage, lsn=N and ended=SECONDS.
+// failing, optionally with code=SQLSTATE, hangs, stuck=SECONDS, storage, certificate, lsn=N and ended=SECONDS.
 func (s *script) parseOutcome(t *testing.T, d *datadriven.TestData, w []string) *cluster.Outcome {
 	o := new(cluster.Outcome)
 	for _, word := range w {
@@ -158,6 +158,8 @@ func (s *script) parseOutcome(t *testing.T, d *datadriven.TestData, w []string) 
 			o.Failure.Stuck = seconds(t, value)
 		case "wrote":
 			o.Wrote = 1
+		case "certificate":
+			o.Failure.Certificate = true
 		case "storage":
 			o.Failure.Storage = true
 		case "lsn":

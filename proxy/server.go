@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
@@ -190,6 +191,9 @@ func (s *Server) dialBackend(ctx context.Context, network, address string) (net.
 	d := net.Dialer{KeepAliveConfig: s.cfg.Load().Listen.Keepalive.Net(), Control: pool.KeepPort}
 	return d.DialContext(ctx, network, address)
 }
+
+// ClientCertificates returns the faults of the CAs on which the certificates of clients depend.
+func (s *Server) ClientCertificates() []certfile.Fault { return s.admitter.ClientCertificates() }
 
 // admitterDeps returns the dependencies for package admission.
 func (s *Server) admitterDeps() admission.Deps {

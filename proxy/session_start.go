@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/pool"
@@ -275,6 +276,9 @@ func clientError(err error) *pgError {
 	}
 	if errors.Is(err, context.Canceled) {
 		return &pgError{Code: pgerrcode.AdminShutdown, Message: "pgproxy: shutting down"}
+	}
+	if certfile.Rejected(err) {
+		return &pgError{Code: pgerrcode.CannotConnectNow, Message: "pgproxy: cannot connect to the server: its certificate fails verification"}
 	}
 	// Do not reveal the internal cause of the error to the client. It is only logged.
 	return &pgError{Code: pgerrcode.CannotConnectNow, Message: "pgproxy: cannot connect to the server"}

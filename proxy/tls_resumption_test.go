@@ -78,6 +78,25 @@ func TestClientResumesItsTLSSession(t *testing.T) {
 	}
 }
 
+// TestClientCAIsWatched checks that an expiring CA counts from its first use until its file is replaced.
+func TestClientCAIsWatched(t *testing.T) {
+	a := fake.NewAuthority(t) // expires in an hour
+	cfg, s := serveCertificates(t, a)
+	expect := func(when string, want int) {
+		t.Helper()
+		if got := s.ClientCertificates(); len(got) != want {
+			t.Errorf("%s, the faults are %v, want %d", when, got, want)
+		}
+	}
+	expect("before a client has used the CA", 0)
+	newResumer(t, s.Addr(), a, a.Pair("alice")).connect()
+	expect("after a login", 1)
+	if err := os.Chtimes(cfg.Listen.TLS.ClientCAFile, time.Time{}, time.Now().Add(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	expect("after the file has changed", 0)
+}
+
 // TestNoResumptionWithoutTheAuthority checks that a TLS session cannot be resumed after the CA of its client
 // certificate is no longer trusted.
 func TestNoResumptionWithoutTheAuthority(t *testing.T) {

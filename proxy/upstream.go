@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
@@ -137,6 +138,15 @@ func (u *Upstream) runBackground(ctx context.Context) {
 func (u *Upstream) MonitorConfig(address string) (*pgconn.Config, error) {
 	return u.cluster.Connector.ProbeConfig(address)
 }
+
+// CheckServerCertificates returns the faults of the certificates that the servers at the given addresses present. It
+// may connect to the servers, so the caller must apply a timeout.
+func (u *Upstream) CheckServerCertificates(ctx context.Context, addresses []string) []certfile.Fault {
+	return u.cluster.Connector.CheckCertificates(ctx, addresses)
+}
+
+// LDAPCertificates returns the faults of the certificates that LDAP servers have presented since the last reload.
+func (u *Upstream) LDAPCertificates() []certfile.Fault { return u.cluster.LDAPCertificates.Faults() }
 
 // Drained returns the ID of the last switchover that this member has drained for, or 0 if there is none.
 // Drained means that no session has work in progress on the old primary or can start any. Replication clients

@@ -75,6 +75,13 @@ groups:
         annotations:
           summary: "{{ $labels.member }} cannot serve clients"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyCertificateRejected
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="certificate_rejected"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A certificate for {{ $labels.backend }}{{ $labels.member }} fails verification"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyPatroni
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="patroni"}) == 1
         for: 1m
@@ -348,7 +355,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.member }} is about to expire"
+          summary: "A certificate for {{ $labels.backend }}{{ $labels.member }} is about to expire"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyPaused
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="paused"}) == 1

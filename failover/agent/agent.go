@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/logical"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -106,6 +107,8 @@ type Agent struct {
 	// up.
 	upPostmaster int
 	missingWAL   missingWALWait
+
+	certificates certfile.Watch // faults of the other servers' certificates, by backend
 }
 
 // localReport is the agent's report on its server, with the time of the inspection that it is based on.

@@ -34,8 +34,10 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	} else {
 		local.SetSessionParams(cfg)
 	}
+	watchCertificate(&a.certificates, b.Name, cfg.TLSConfig)
 	conn, err := a.server.LogIn(ctx, b.Name, cfg)
 	if err != nil {
+		a.certificates.Note(b.Name, nil, err)
 		return query.Session{}, fmt.Errorf("connect to %s: %w", b.Name, err)
 	}
 	return query.Session{PgConn: conn}, nil

@@ -10,9 +10,10 @@ var Wording = map[Code]string{
 	Both:         "{inner}; {next}",
 	LastSQLState: "{condition}, last SQLSTATE {sqlstate}",
 
-	RefusesLogins:    "it refuses every login with SQLSTATE {sqlstate}",
-	NoStandbyAdmits:  "no standby that could take over is known to accept logins",
-	FetchingForMatch: "{standby} is fetching WAL from {backend}, because its host matches the databases better",
+	CertificateRejected: "the certificate of {primary} fails verification on member {member}",
+	RefusesLogins:       "it refuses every login with SQLSTATE {sqlstate}",
+	NoStandbyAdmits:     "no standby that could take over is known to accept logins",
+	FetchingForMatch:    "{standby} is fetching WAL from {backend}, because its host matches the databases better",
 
 	Superseded:         "{backend} is a primary on timeline {timeline}, and {primary} accepts no sessions",
 	SeveralPrimaries:   "several servers are primaries, and their WAL positions are unavailable",

@@ -1,13 +1,16 @@
 // Package certfile loads TLS certificates and detects when their files change, so that pgproxy can use new
-// certificates without a restart. It checks the files on demand and does not watch them.
+// certificates without a restart. It checks the files on demand and does not watch them. It also finds the
+// certificates that are about to expire, in files (Expiry) and in handshakes (Watch).
 package certfile
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
@@ -36,31 +39,54 @@ func StampsOf(paths ...string) (s Stamps, err error) {
 	return s, nil
 }
 
-// Expiry tracks when the certificate in a file expires. While the file is missing or invalid, Expiry uses the
-// last certificate that it read, as Current does. It is not safe for concurrent use.
+// Expiry tracks when the certificate in a file, or one of its issuers in that file, expires. While the file is
+// missing or invalid, Expiry uses the last certificates that it read, as Current does. It is not safe for concurrent
+// use.
 type Expiry struct {
 	path string
-	last *x509.Certificate // last certificate read from path; nil if there has been none
+	last []*x509.Certificate // last chain read from path; nil if there has been none
 }
 
-// Soon returns the expiry time of the first certificate in the file. soon is true if the remaining time is
-// less than a week and also less than a fifth of the certificate's lifetime.
-func (e *Expiry) Soon(path string, now time.Time) (end time.Time, soon bool) {
+// Soon returns "PATH until TIME" if the certificate has less than a week and also less than a fifth of its lifetime
+// left. If that is true of an issuer, the text begins with "a CA in". Otherwise Soon returns "".
+func (e *Expiry) Soon(path string, now time.Time) string {
 	if path != e.path {
 		*e = Expiry{path: path}
 	}
 	// Read errors are reported by the code that loads the certificate.
 	text, _ := inputlimit.ReadFile(path, inputlimit.MaxFile)
-	if block, _ := pem.Decode(text); block != nil {
+	if chain := parseChain(text); chain != nil {
+		e.last = chain
+	}
+	c := expiring([][]*x509.Certificate{e.last}, now)
+	if c == nil {
+		return ""
+	}
+	if c != e.last[0] {
+		path = "a CA in " + path
+	}
+	return path + " until " + formatTime(c.NotAfter)
+}
+
+// parseChain returns the first certificate in a PEM file, followed by its issuers in that file. Of several versions
+// of an issuer, it takes the one that expires last.
+func parseChain(text []byte) (chain []*x509.Certificate) {
+	var rest []*x509.Certificate
+	for block, text := pem.Decode(text); block != nil; block, text = pem.Decode(text) {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
-			e.last = c
+			rest = append(rest, c)
 		}
 	}
-	c := e.last
-	if c == nil {
-		return end, false
+	for next := 0; next >= 0 && len(rest) > 0; {
+		c := rest[next]
+		chain = append(chain, c)
+		rest = slices.DeleteFunc(rest, func(other *x509.Certificate) bool { return bytes.Equal(other.RawSubject, c.RawSubject) })
+		slices.SortStableFunc(rest, func(a, b *x509.Certificate) int { return b.NotAfter.Compare(a.NotAfter) })
+		next = slices.IndexFunc(rest, func(issuer *x509.Certificate) bool {
+			return bytes.Equal(issuer.RawSubject, c.RawIssuer) && c.CheckSignatureFrom(issuer) == nil
+		})
 	}
-	return c.NotAfter, c.NotAfter.Sub(now) < min(7*24*time.Hour, c.NotAfter.Sub(c.NotBefore)/5)
+	return chain
 }
 
 // LoadPool reads a PEM file of CA certificates.

@@ -33,13 +33,13 @@ func TestExpires(t *testing.T) {
 			t.Fatal(err)
 		}
 		for at, want := range map[time.Time]bool{begin: false, end.Add(-tt.left): false, end.Add(time.Second - tt.left): true, end.Add(time.Hour): true} {
-			if got, soon := new(Expiry).Soon(path, at); soon != want || !got.Equal(end) {
-				t.Errorf("%v of %v left: %v, %t", end.Sub(at), tt.life, got, soon)
+			if got := new(Expiry).Soon(path, at); (got != "") != want || want && got != path+" until "+end.Format(time.DateTime)+" UTC" {
+				t.Errorf("%v of %v left: Soon = %q, want a warning: %t", end.Sub(at), tt.life, got, want)
 			}
 		}
 	}
 	for _, path := range []string{"", "certfile.go"} {
-		if _, soon := new(Expiry).Soon(path, begin); soon {
+		if new(Expiry).Soon(path, begin) != "" {
 			t.Errorf("%q expires", path)
 		}
 	}

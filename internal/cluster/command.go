@@ -249,7 +249,7 @@ func (c Command) For(s *State) Command {
 
 // stored returns either the text or the code with which s stores a cause.
 func (s *State) stored(c *cause.Cause) (string, *cause.Cause) {
-	if s.Format < FifthRelease || c.Is(cause.Quoted) {
+	if s.Format < FifthRelease || c.Is(cause.Quoted) || s.Format < SixthRelease && c.Is(cause.CertificateRejected) {
 		return c.Sentence(), nil
 	}
 	return "", c
@@ -261,7 +261,8 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits):
+	case c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits),
+		c.Cause.Is(cause.CertificateRejected):
 		return SixthRelease
 	case c.Kind >= KindMarks, c.Cause != nil, c.Shared != nil, c.Logical != nil, c.Slots != nil, c.Upgrade != nil,
 		c.Kind == KindClearPrimary && c.Override:

@@ -53,6 +53,8 @@ type Failure struct {
 	Hangs    bool          `json:"hangs,omitempty"`    // the last probe got no response in time
 	Stuck    time.Duration `json:"stuck,omitempty"`    // how long probes have been hanging after their login
 	Storage  bool          `json:"storage,omitempty"`  // the server reported that it cannot write its files
+	// Certificate is true if the last probe failed because the member could not verify the server's certificate.
+	Certificate bool `json:"certificate,omitempty"`
 	// LSN is the WAL position of the probe's write, if the probe is waiting for its commit.
 	LSN LSN `json:"lsn,omitempty"`
 }

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // addedInSixthRelease lists the fields and values that level 9 lacks, in the form of testdata/released/9.txt. Add a
@@ -23,6 +25,7 @@ var addedInSixthRelease = []string{
 	"cause.Code = no_standby_admits",
 	"cause.Code = fetching_for_match",
 	"cluster.CatchUp limited,omitempty bool",
+	"cause.Code = certificate_rejected",
 }
 
 // TestLevel9IsFrozen compares the fields and values of State and Command with those of release 1.1.0. A member with
@@ -50,6 +53,14 @@ func TestNewKindsNeedSixthRelease(t *testing.T) {
 		if want := slices.Contains(released, "cluster.Kind = "+kind.String()); got != want {
 			t.Errorf("Known(%q) at level 9 = %t, want %t; see requiredFormat", kind, got, want)
 		}
+	}
+}
+
+// TestNewCauseNeedsSixthRelease checks that level 9 stores the text of a cause whose code it lacks.
+func TestNewCauseNeedsSixthRelease(t *testing.T) {
+	c, old := Command{Kind: KindOutage, Cause: &cause.Cause{Code: cause.CertificateRejected, Primary: "h1", Member: "h2"}}, &State{Format: FifthRelease}
+	if got := c.For(old); c.Known(old) || !got.Known(old) || got.Reason != c.Cause.String() {
+		t.Errorf("at level 9, Known = %t and For = %+v, want false and the text %q", c.Known(old), got, c.Cause)
 	}
 }
 

@@ -63,6 +63,8 @@ type Report struct {
 	// done so for FailingHooksFor.
 	FailingHooks    string        `json:"failing_hooks,omitempty"`
 	FailingHooksFor time.Duration `json:"failing_hooks_for,omitempty"`
+	// Certificates lists the certificates of the member's peers that are about to expire or fail verification.
+	Certificates []CertificateFault `json:"certificates,omitempty"`
 	// HBAFault is the reason why the member cannot update the members' lines in its server's pg_hba.conf, or empty.
 	HBAFault string `json:"hba_fault,omitempty"`
 	// EarlierSetUp describes the access that the earlier pgproxy init has left open on the member's host, or is empty.
@@ -429,4 +431,17 @@ type ProcessEvidence struct {
 type Reported struct {
 	Report
 	At time.Time // time of receipt on the leader's clock
+}
+
+// CertificateFault describes a certificate that a member has met in a TLS handshake.
+type CertificateFault struct {
+	Backend  string    `json:"backend,omitempty"`  // the peer, if it is a server
+	Rejected bool      `json:"rejected,omitempty"` // the verification fails; otherwise the certificate is about to expire
+	Text     string    `json:"text"`               // the connection, the certificate and the remedy; only for operators
+	Since    time.Time `json:"since"`              // by the member's clock; only for display
+}
+
+// Same reports whether f and other describe the same fault.
+func (f CertificateFault) Same(other CertificateFault) bool {
+	return f.Backend == other.Backend && f.Text == other.Text
 }

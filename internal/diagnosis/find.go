@@ -54,8 +54,8 @@ type Finding struct {
 
 // rules lists the rules in the order in which status shows their findings.
 var rules = []func(*Snapshot) []Finding{
-	recorded, memberFaults, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer, extensionsMissing,
-	settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
+	recorded, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer,
+	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	primary, servers, members,
 }
 

@@ -125,6 +125,14 @@ func TestRules(t *testing.T) {
 			"two_hosts_unready h2",
 			"the cluster cannot record any change, because this member's data_dir takes no writes; repair it, or switch h2 off and run pgproxy takeover on h1",
 		}},
+		"certificates": {func(s *Snapshot) {
+			server, ldap := cluster.CertificateFault{Backend: "h2", Rejected: true, Text: "alice"}, cluster.CertificateFault{Text: "bob"}
+			s.Reports["h1"] = cluster.Reported{At: now, Report: cluster.Report{Certificates: []cluster.CertificateFault{server}}}
+			s.Reports["h3"] = cluster.Reported{At: now, Report: cluster.Report{Certificates: []cluster.CertificateFault{server, ldap}}}
+		}, []string{
+			"certificate_rejected h2", "a certificate fails verification on h1, h3: alice", "a certificate fails verification on h1, h3" + hidden,
+			"certificate_expires h3", "a certificate is about to expire: bob", "a certificate is about to expire" + hidden,
+		}},
 		"another lease": {func(s *Snapshot) {
 			for member, lease := range map[string]string{"h1": "3s", "h2": "1s", "h3": "1s"} {
 				s.Reports[member] = cluster.Reported{At: now, Report: cluster.Report{Keys: map[string]string{"watchdog.lease": lease}}}

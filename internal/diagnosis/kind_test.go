@@ -41,6 +41,7 @@ func TestProblemDetails(t *testing.T) {
 		{cluster.ProblemArchiveFails, "000000010000000000000003", ""},
 		{cluster.ProblemArchiveLate, "10 minutes", ""},
 		{cluster.ProblemCertificate, "/etc/pgproxy/server.crt until 2027-01-02 03:04:05 UTC", ""},
+		{cluster.ProblemCertificate, "a CA in /etc/pgproxy/server.crt until 2027-01-02 03:04:05 UTC", ""},
 		{cluster.ProblemDiskFilling, "/var/lib/postgresql/15/main", ""},
 		{cluster.ProblemRestart, "pool.mode, vip[0].address", ""},
 		{cluster.ProblemServerRestart, "max_connections, pg_stat_statements.max", ""},

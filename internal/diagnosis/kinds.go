@@ -41,6 +41,12 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot serve clients"},
 	},
 	{
+		Name: "certificate_rejected", Text: "a certificate fails verification on %s", Public: unchanged,
+		Meaning: "The certificate of a server or an LDAP server has expired, has an unknown CA or names another host. New connections fail, or use no TLS if `backend_tls.mode` is `prefer`.",
+		Remedy:  "[Install a valid certificate](security.md#expiring-certificates) and reload that server, or correct the file of CAs.",
+		Alert:   Alert{Level: "critical", For: "1m", Summary: "A certificate for $backend$member fails verification"},
+	},
+	{
 		Name: "patroni", Public: public.Always("the member has trouble with Patroni " + public.Hidden),
 		Text:    "%s",
 		Meaning: "A member cannot reach a [Patroni](patroni.md), or finds no single leader among its backends, or Patroni runs in failsafe mode or has unsuitable timers. Clients cannot write through it while it cannot confirm the leader.",
@@ -335,9 +341,9 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "certificate_expires", Public: public.PathUntil,
-		Meaning: "The `cert_file` of `listen.tls` or `backend_tls` has less than a week and less than a fifth of its lifetime left.",
-		Remedy:  "Renew the certificate. pgproxy loads the new file automatically.",
-		Alert:   Alert{Level: "warning", For: "1m", Summary: "A certificate of $member is about to expire"},
+		Meaning: "A [certificate on which connections depend](security.md#expiring-certificates) has less than a week and less than a fifth of its lifetime left.",
+		Remedy:  "Renew the certificate. pgproxy loads its own files automatically. If PostgreSQL uses the certificate, also reload that server with `SELECT pg_reload_conf()`.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "A certificate for $backend$member is about to expire"},
 	},
 	{
 		Name: "paused", Severity: Reminder,

@@ -8,8 +8,10 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"syscall"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/run"
 )
 
@@ -73,3 +75,16 @@ func withoutURL(err error) error {
 	}
 	return errors.New("the server sent no valid HTTP response")
 }
+
+// watchingCertificate returns a context in which a delivery records the certificate of the named webhook. A failed
+// verification is not recorded, because it is the error of the delivery.
+func (d *Dispatcher) watchingCertificate(ctx context.Context, name string) context.Context {
+	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{TLSHandshakeDone: func(s tls.ConnectionState, err error) {
+		if err == nil {
+			d.certificates.Note(name, s.VerifiedChains, nil)
+		}
+	}})
+}
+
+// Certificates returns the certificates of webhooks that were about to expire at the last delivery.
+func (d *Dispatcher) Certificates() []certfile.Fault { return d.certificates.Faults() }

@@ -1,6 +1,7 @@
 package hook
 
 import (
+	"crypto/tls"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -9,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
 func secretFile(t *testing.T, content string) string {
@@ -67,5 +70,22 @@ func TestFailedCommand(t *testing.T) {
 	c := Config{Command: []string{"sh", "-c", "cat >&2; echo response; exit 3"}, Timeout: time.Minute}
 	if err, want := c.call(t.Context(), []byte("{}\n")), "exit status 3: {}"; err == nil || err.Error() != want {
 		t.Errorf("call = %v, want %s", err, want)
+	}
+}
+
+func TestWebhookCertificateIsWatched(t *testing.T) {
+	ca := fake.NewAuthority(t)
+	server := httptest.NewUnstartedServer(http.NotFoundHandler())
+	server.TLS = &tls.Config{Certificates: []tls.Certificate{ca.Pair("127.0.0.1")}} // expires in an hour
+	server.StartTLS()
+	defer server.Close()
+	trusting, usual := server.Client().Transport, http.DefaultTransport
+	http.DefaultTransport = trusting
+	defer func() { http.DefaultTransport = usual }()
+	d := &Dispatcher{}
+	d.hooks.Store(&[]Config{{URL: server.URL, Timeout: time.Minute}})
+	results := d.Test(t.Context(), "alice")
+	if got := d.Certificates(); len(got) != 1 || got[0].Peer != "on_event[0]" {
+		t.Errorf("after the results %v, the faults are %v, want one for on_event[0]", results, got)
 	}
 }

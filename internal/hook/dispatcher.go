@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
@@ -50,6 +51,8 @@ type Deps struct {
 
 // Dispatcher runs the hooks of one cluster on one member.
 type Dispatcher struct {
+	certificates certfile.Watch // certificates of webhooks that are about to expire, by the name of the hook
+
 	deps       Deps
 	hooks      atomic.Pointer[[]Config]
 	configured notify.Notifier // notified when hooks changes
@@ -86,6 +89,7 @@ func (d *Dispatcher) Configure(hooks []Config) {
 		}
 	}
 	d.hooks.Store(&hooks)
+	d.certificates.Reset()
 	d.configured.Notify()
 }
 

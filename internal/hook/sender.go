@@ -94,7 +94,7 @@ func (s *sender) attempt(ctx context.Context, c *Config, name string, n cluster.
 	}
 	n.Reason = d.deps.Brief(n.Cause.Or(n.Reason))
 	event := newEvent(d.deps.Name, n)
-	err := c.deliver(ctx, event)
+	err := c.deliver(d.watchingCertificate(ctx, name), event)
 	switch {
 	case err == nil:
 		d.failing.clear(s.key)

@@ -31,12 +31,13 @@ func (d *Dispatcher) Test(ctx context.Context, by string, others ...*Dispatcher)
 		calls.Go(func() {
 			c, err := &hooks[i], errNoProgram
 			if c.installed() {
-				err = c.deliver(ctx, event)
+				err = c.deliver(d.watchingCertificate(ctx, hookName(i)), event)
 			}
 			if err == nil {
 				d.failing.clear(c.Key())
 				for _, other := range others {
 					other.failing.clear(c.Key())
+					other.certificates.Forget(hookName(i)) // d has the current result
 				}
 			}
 			results[i] = Result{Hook: hookName(i), Err: err}

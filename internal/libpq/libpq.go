@@ -84,6 +84,16 @@ func ApplicationName(conninfo string) string {
 	return name
 }
 
+var sslCert = regexp.MustCompile(`(?:^|\s)sslcert\s*=\s*('(?:[^'\\]|\\.)*'|\S+)`)
+
+// ClientCertificate returns the value of sslcert in a keyword/value connection string, or "" if it has none.
+func ClientCertificate(conninfo string) (path string) {
+	for _, m := range sslCert.FindAllStringSubmatch(conninfo, -1) {
+		path = unquote(m[1])
+	}
+	return path
+}
+
 var receiverName = regexp.MustCompile(`(?:^| )(fallback_)?application_name=(.*?)(?: [a-z_]+=|$)`)
 
 // ReceiverName is like ApplicationName, but parses pg_stat_wal_receiver.conninfo, in which values are not

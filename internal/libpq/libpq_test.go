@@ -80,3 +80,11 @@ func TestForgetEnvironment(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestClientCertificate(t *testing.T) {
+	for conninfo, want := range map[string]string{"sslrootcert=/ca": "", "sslcert=/a sslkey=/k sslcert = '/my b'": "/my b"} {
+		if got := ClientCertificate(conninfo); got != want {
+			t.Errorf("ClientCertificate(%q) = %q, want %q", conninfo, got, want)
+		}
+	}
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -349,7 +350,7 @@ func (w *Watcher) recordResult(p *probe, err error) {
 		// A server that has crashed because of a disk error only refuses logins afterwards, so a failed login
 		// does not clear Storage.
 		f.Storage = refused && storageError(refusal) || f.Storage && (step == cluster.StepLogin || !hangs && !refused)
-		f.Step, f.Hangs, f.LSN = step, hangs, lsn
+		f.Step, f.Hangs, f.LSN, f.Certificate = step, hangs, lsn, certfile.Rejected(err)
 		if !hangs || step == cluster.StepLogin {
 			f.stuck = time.Time{}
 		} else if f.stuck.IsZero() {

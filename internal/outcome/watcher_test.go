@@ -2,6 +2,8 @@ package outcome
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"log/slog"
 	"sync"
 	"testing"
@@ -138,6 +140,17 @@ func TestFailureSpansFromLastSignToFirstCommit(t *testing.T) {
 		pass(5 * time.Second)
 		if f := watcher.Outcome().Failure; !near(f.Worked-f.Ended, 20*time.Second) {
 			t.Errorf("afterwards: %+v", f)
+		}
+	})
+}
+
+func TestFailedVerificationIsReported(t *testing.T) {
+	observe(t, func(t *testing.T, w *world, watcher *Watcher) {
+		w.set(func() {
+			w.step, w.err, w.traffic.Errors = cluster.StepLogin, &tls.CertificateVerificationError{Err: x509.UnknownAuthorityError{}}, 1
+		})
+		if pass(20 * time.Second); !watcher.Outcome().Failing().Certificate {
+			t.Errorf("the failure is %+v, want Certificate", watcher.Outcome().Failing())
 		}
 	})
 }

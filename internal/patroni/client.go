@@ -37,6 +37,8 @@ type Client struct {
 	password  string
 	transport certfile.Current[http.RoundTripper] // replaced when a certificate file changes
 	load      func() (http.RoundTripper, error)
+	// certificates has the certificates that are about to expire, by URL. explain covers a failed verification.
+	certificates certfile.Watch
 }
 
 // NewClient returns a Client for a valid Config. password is the content of Config.PasswordFile.
@@ -103,6 +105,9 @@ func (c *Client) get(ctx context.Context, timeout time.Duration, base, path stri
 		return 0, explain(base, err)
 	}
 	defer response.Body.Close()
+	if response.TLS != nil {
+		c.certificates.Note(base, response.TLS.VerifiedChains, nil)
+	}
 	switch code := response.StatusCode; {
 	case code == http.StatusUnauthorized || code == http.StatusForbidden:
 		return 0, fmt.Errorf("%s refuses pgproxy with HTTP status %d; check user, password_file and cert_file in failover.patroni", base, code)

@@ -79,6 +79,15 @@ func TestTLSAndPassword(t *testing.T) {
 	}
 	wantTrouble(t, check(t, right, "wrong"), "HTTP status 401")
 
+	client, err := NewClient(right, "right")
+	if err != nil {
+		t.Fatal(err)
+	}
+	client.Check(t.Context(), nil)
+	if got := client.certificates.Faults(); len(got) != 1 || got[0].Peer != api.URL { // the certificate expires in an hour
+		t.Errorf("the faults are %v, want one for %s", got, api.URL)
+	}
+
 	otherCA, noCert, plain := right, right, right
 	otherCA.CAFile = fake.NewAuthority(t).File
 	wantTrouble(t, check(t, otherCA, "right"), "failover.patroni.ca_file")

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
@@ -328,3 +329,6 @@ func (t *Tracker) store(ctx context.Context) {
 		}
 	}
 }
+
+// Certificates returns the certificates of Patroni's REST API that are about to expire.
+func (t *Tracker) Certificates() []certfile.Fault { return t.client.Load().certificates.Faults() }

@@ -5,7 +5,7 @@ package public
 var (
 	Name      = oneOf("NAME")
 	Path      = oneOf("PATH")
-	PathUntil = oneOf("PATH until TIME")
+	PathUntil = oneOf("PATH until TIME", "a CA in PATH until TIME")
 	Minutes   = oneOf("NUMBER minutes")
 	WALFile   = matching(`[0-9A-F]{8,24}(?:\.[0-9A-F]{8})?(?:\.history|\.partial|\.backup)?`)
 	Keys      = listOf(`[a-z_]+(?:\.[a-z_]+|\[\d+\])*`) // keys of pgproxy.yaml

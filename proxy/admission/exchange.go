@@ -197,6 +197,7 @@ func (x *exchange) finishHandshake(state tls.ConnectionState) error {
 	x.info.TLS, x.info.Binding = true, x.certificate.binding
 	if chains := state.VerifiedChains; len(chains) > 0 {
 		x.info.ClientCert = chains[0][0]
+		x.certificate.noteClient(state)
 	}
 	x.certificate = nil
 	return nil

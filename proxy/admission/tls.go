@@ -2,6 +2,7 @@ package admission
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 
@@ -14,10 +15,32 @@ import (
 const alpn = "postgresql"
 
 // certificate is a loaded server certificate, with its TLS configuration and channel binding data. It is
-// immutable.
+// immutable, except for clientCAs.
 type certificate struct {
-	config  *tls.Config
-	binding auth.ChannelBinding
+	config    *tls.Config
+	binding   auth.ChannelBinding
+	clientCAs certfile.Watch // faults of the CAs that clients have used with these files, by issuer
+}
+
+// noteClient records the CAs on which a client's certificate depends. That certificate itself is left to the client,
+// because pgproxy cannot tell whether the client will present it again.
+func (c *certificate) noteClient(state tls.ConnectionState) {
+	if state.DidResume {
+		return
+	}
+	var issuers [][]*x509.Certificate
+	for _, chain := range state.VerifiedChains {
+		issuers = append(issuers, chain[min(1, len(chain)-1):])
+	}
+	c.clientCAs.Note(string(state.PeerCertificates[0].RawIssuer), issuers, nil)
+}
+
+// ClientCertificates returns the faults of the CAs that clients have used since the TLS files were last loaded.
+func (a *Admitter) ClientCertificates() []certfile.Fault {
+	if certs := a.rules.Load().tls; certs != nil && certs.cfg.ClientCAFile != "" {
+		return certs.certificate().clientCAs.Faults()
+	}
+	return nil
 }
 
 // clientTLS provides the TLS configuration for client connections. Changed certificate files take effect at

@@ -11,6 +11,8 @@ import (
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/certfile"
 )
 
 // AuthenticatorConfig configures an Authenticator.
@@ -191,6 +193,8 @@ func (x *Exchange) authQueryError(ctx context.Context, err error) *Error {
 		reason = (&MonitorRefusedError{refused.Message}).Error()
 	} else if refused, ok := errors.AsType[*MonitorRefusedError](err); ok {
 		reason = refused.Error()
+	} else if unverified := x.auth.directory.Unverified; certfile.Rejected(err) || errors.Is(err, ErrNoServer) && unverified != nil && unverified() {
+		reason = "the server's certificate fails verification"
 	}
 	hint := ""
 	if _, ok := errors.AsType[*NoAuthQueryError](err); ok {

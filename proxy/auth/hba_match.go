@@ -10,6 +10,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/certfile"
 )
 
 // Directory provides the external lookups that some HBA rules need, such as role membership and DNS. A lookup
@@ -21,10 +23,14 @@ type Directory struct {
 	// Refusal returns the error with which the servers reject the monitor role, or "" if they accept it. It
 	// may be nil.
 	Refusal func() string
+	// Unverified reports whether the certificate of a server currently fails verification. It may be nil.
+	Unverified func() bool
 	// Resolver looks up host names. If it is nil, net.DefaultResolver is used.
 	Resolver Resolver
 	// Authorities holds the CAs for verifying LDAP servers. If it is nil, the system's CAs are used.
 	Authorities *x509.CertPool
+	// Certificates records the certificates of LDAP servers. It may be nil.
+	Certificates *certfile.Watch
 }
 
 func (d Directory) resolver() Resolver {

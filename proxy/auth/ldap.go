@@ -3,7 +3,6 @@ package auth
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -11,6 +10,8 @@ import (
 	"time"
 
 	"github.com/go-ldap/ldap/v3"
+
+	"github.com/pgproxy/pgproxy/internal/certfile"
 )
 
 // These limits keep a slow or faulty LDAP server from tying up resources.
@@ -144,7 +145,7 @@ func (l *ldapDirectory) connect(ctx context.Context, dir Directory) (*ldapConn, 
 		// Divide the remaining time equally among the servers that are left, plus one share for the bind and
 		// search.
 		share := time.Until(deadline) / time.Duration(len(addresses)-i+1)
-		conn, err := l.dial(ctx, address, share, dir.Authorities)
+		conn, err := l.dial(ctx, address, share, dir)
 		if err == nil {
 			return conn, nil
 		}
@@ -153,7 +154,7 @@ func (l *ldapDirectory) connect(ctx context.Context, dir Directory) (*ldapConn, 
 	return nil, errors.Join(errs...)
 }
 
-func (l *ldapDirectory) dial(ctx context.Context, address string, timeout time.Duration, authorities *x509.CertPool) (*ldapConn, error) {
+func (l *ldapDirectory) dial(ctx context.Context, address string, timeout time.Duration, dir Directory) (*ldapConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	socket, err := new(net.Dialer).DialContext(ctx, "tcp", address)
@@ -162,7 +163,7 @@ func (l *ldapDirectory) dial(ctx context.Context, address string, timeout time.D
 	}
 	socket = &limitedConn{Conn: socket, left: ldapMaxRead}
 	host, _, _ := net.SplitHostPort(address)
-	config := &tls.Config{ServerName: host, RootCAs: authorities}
+	config := dir.tlsConfig(address, host)
 	on := socket
 	if l.secure == ldapTLS {
 		encrypted := tls.Client(socket, config)
@@ -189,6 +190,24 @@ func (l *ldapDirectory) dial(ctx context.Context, address string, timeout time.D
 		}
 	}
 	return conn, nil
+}
+
+// tlsConfig returns the configuration for a handshake with an LDAP server. It repeats the standard verification in
+// order to record its result, because the LDAP library reduces the error of StartTLS to a text.
+func (d Directory) tlsConfig(address, host string) *tls.Config {
+	return &tls.Config{ServerName: host, InsecureSkipVerify: true, VerifyConnection: func(s tls.ConnectionState) error {
+		chains, err := certfile.Verify(s.PeerCertificates, d.Authorities)
+		if err == nil {
+			err = s.PeerCertificates[0].VerifyHostname(host)
+		}
+		if err != nil {
+			err = &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: err}
+		}
+		if d.Certificates != nil {
+			d.Certificates.Note(address, chains, err)
+		}
+		return err
+	}}
 }
 
 // addresses returns the host:port of each LDAP server, from the rule's options or from DNS SRV records.

@@ -17,6 +17,7 @@ import (
 	"github.com/go-ldap/ldap/v3"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
@@ -212,7 +213,11 @@ func TestLDAPServersProveWhoTheyAre(t *testing.T) {
 		for options, fromStart := range map[string]bool{"ldapscheme=ldaps": true, "ldaptls=1": false} {
 			m := startLDAP(t, &mockLDAP{passwords: map[string]string{"alice": "secret"}, cert: &test.cert, fromStart: fromStart})
 			l := m.rule(`ldapserver=127.0.0.1 ldapport=PORT ldapprefix="" ` + options).entries[0].rule.ldap
-			err := l.verify(t.Context(), Directory{Authorities: test.authority}, "alice", "secret")
+			var seen certfile.Watch
+			err := l.verify(t.Context(), Directory{Authorities: test.authority, Certificates: &seen}, "alice", "secret")
+			if got := seen.Faults(); len(got) != 1 || got[0].Rejected == test.ok { // a valid certificate expires in an hour
+				t.Errorf("%s, %s: the faults are %v, want one with Rejected %t", test.name, options, got, !test.ok)
+			}
 			if (err == nil) != test.ok {
 				t.Errorf("%s, %s: got %v", test.name, options, err)
 			}

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/loginlog"
 	"github.com/pgproxy/pgproxy/lb"
@@ -72,6 +73,8 @@ type Connector struct {
 	catalogs catalogCache
 	groups   groupQueries
 	logins   loginlog.Log
+	// certificates has the faults of the servers' certificates, by address.
+	certificates certfile.Watch
 	// names maps host:port to its *hostName. lookupHost is replaced only by tests.
 	names      sync.Map
 	lookupHost func(ctx context.Context, network, host string) ([]netip.Addr, error)

@@ -9,6 +9,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -72,8 +73,8 @@ var (
 )
 
 // secure sends an SSLRequest and performs the TLS handshake. The server may decline TLS only in mode prefer.
-func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Conn) net.Conn, address, host string) (*dialed, error) {
-	config, err := s.config(address, host)
+func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Conn) net.Conn, address, host string, watch *certfile.Watch) (*dialed, error) {
+	config, err := s.config(address, host, watch)
 	if err != nil {
 		return nil, err
 	}
@@ -89,6 +90,9 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 	}
 	if late := release(); late != nil {
 		return nil, fmt.Errorf("request TLS: %w", late)
+	}
+	if n == 1 && answer[0] == 'N' {
+		watch.Forget(address) // the server presents no certificate anymore
 	}
 	switch {
 	case err != nil:

@@ -84,7 +84,7 @@ func (r *route) negotiate(ctx context.Context, raw net.Conn, encrypt bool) (d *d
 	}
 	ctx, release := within(ctx, r.term)
 	defer release()
-	return r.tls.secure(ctx, raw, r.connector.deps.BelowTLS, r.address, to.Host)
+	return r.tls.secure(ctx, raw, r.connector.deps.BelowTLS, r.address, to.Host, &r.connector.certificates)
 }
 
 // logIn calls try to authenticate on d, and takes ownership of d. If the server rejects the authentication

@@ -92,8 +92,8 @@ func (s serverSessionCache) Put(_ string, state *tls.ClientSessionState) {
 }
 
 // config returns the TLS configuration for a handshake with the server at address, whose host name is host.
-// As in libpq, every mode verifies the certificate chain if a CA file is configured.
-func (s *serverTLS) config(address, host string) (*tls.Config, error) {
+// As in libpq, every mode verifies the certificate chain if a CA file is configured. The result goes to watch.
+func (s *serverTLS) config(address, host string, watch *certfile.Watch) (*tls.Config, error) {
 	t, err := s.loadFiles()
 	if err != nil {
 		return nil, err
@@ -107,7 +107,11 @@ func (s *serverTLS) config(address, host string) (*tls.Config, error) {
 		host = ""
 	}
 	if t.roots != nil {
-		config.VerifyConnection = func(state tls.ConnectionState) error { return verifyServer(state.PeerCertificates, t.roots, host) }
+		config.VerifyConnection = func(state tls.ConnectionState) error {
+			chains, err := verifyServer(state.PeerCertificates, t.roots, host)
+			watch.Note(address, chains, err)
+			return err
+		}
 	}
 	return config, nil
 }

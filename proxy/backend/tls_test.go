@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
@@ -216,7 +217,7 @@ func TestAnswersToTheRequestForTLS(t *testing.T) {
 			_, _ = io.ReadFull(server, make([]byte, 8)) // read the SSLRequest
 			_, _ = server.Write([]byte(tt.answer))
 		}()
-		_, err := (&serverTLS{mode: tt.mode}).secure(t.Context(), conn, func(raw net.Conn) net.Conn { return raw }, "", "h1")
+		_, err := (&serverTLS{mode: tt.mode}).secure(t.Context(), conn, func(raw net.Conn) net.Conn { return raw }, "", "h1", new(certfile.Watch))
 		conn.Close()
 		_, network := errors.AsType[net.Error](err)
 		if (err == nil) != tt.good || (network || errors.Is(err, io.EOF)) != tt.transient {

@@ -9,26 +9,24 @@ import (
 	"net"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/certfile"
 )
 
 // verifyServer verifies the server's certificate chain and, unless host is empty, that the certificate is
-// valid for host.
-func verifyServer(certs []*x509.Certificate, roots *x509.CertPool, host string) error {
+// valid for host. It returns all valid chains.
+func verifyServer(certs []*x509.Certificate, roots *x509.CertPool, host string) ([][]*x509.Certificate, error) {
 	if len(certs) == 0 {
-		return errors.New("the server has no certificate")
+		return nil, errors.New("the server has no certificate")
 	}
-	opts := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool()}
-	for _, cert := range certs[1:] {
-		opts.Intermediates.AddCert(cert)
-	}
-	_, err := certs[0].Verify(opts)
+	chains, err := certfile.Verify(certs, roots)
 	if err == nil && host != "" {
 		err = verifyHost(certs[0], host)
 	}
 	if err != nil { // Health checks recognize this error type as a response from a running server.
-		return &tls.CertificateVerificationError{UnverifiedCertificates: certs, Err: err}
+		return nil, &tls.CertificateVerificationError{UnverifiedCertificates: certs, Err: err}
 	}
-	return nil
+	return chains, nil
 }
 
 var commonNameOID = asn1.ObjectIdentifier{2, 5, 4, 3}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/lb"
@@ -91,6 +92,9 @@ type Settings struct {
 
 // Cluster is one primary with its standbys, as this process uses them. It is safe for concurrent use.
 type Cluster struct {
+	// LDAPCertificates has the faults of the LDAP servers' certificates. Use clears them, because the rules may change.
+	LDAPCertificates certfile.Watch
+
 	Deps
 	Pools     *pool.Pool
 	Connector *backend.Connector
@@ -177,7 +181,9 @@ func (c *Cluster) UseVerifiers(store *auth.Store) (err error) {
 	s := c.Settings()
 	c.Auth, err = auth.NewAuthenticator(auth.AuthenticatorConfig{
 		HBA: s.HBA, IdentMap: s.IdentMap, Store: store, Users: c.Connector.Users, MockSecret: auth.MockSecret(c.Secret),
-		Directory: auth.Directory{Groups: c.Connector.Groups, Refusal: c.Connector.MonitorRefusal},
+		Directory: auth.Directory{
+			Groups: c.Connector.Groups, Refusal: c.Connector.MonitorRefusal, Unverified: c.Connector.Unverified, Certificates: &c.LDAPCertificates,
+		},
 	})
 	return err
 }
@@ -188,6 +194,7 @@ func (c *Cluster) Settings() *Settings { return c.settings.Load() }
 // Use applies new settings. New clients are authenticated by the new rules. Existing sessions get the new
 // limits, weights and routing immediately. Only one goroutine at a time may call Use.
 func (c *Cluster) Use(s *Settings) {
+	c.LDAPCertificates.Reset()
 	old := c.settings.Swap(s)
 	c.settingsChanged.Set()
 	c.Auth.SetRules(s.HBA, s.IdentMap)

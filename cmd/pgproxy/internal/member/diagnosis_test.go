@@ -74,11 +74,14 @@ var provoke = map[string]func(*situation){
 	"members_not_admitted": func(s *situation) { s.h2.HBAFault = mark },
 	"earlier_init":         func(s *situation) { s.h2.EarlierSetUp = mark },
 	"hook_failing":         func(s *situation) { s.h2.FailingHooks = mark },
-	"loop_stalled":         func(s *situation) { s.h2.LoopStall = time.Second },
-	"configuration":        func(s *situation) { s.h2.Differs = mark },
-	"host_needed":          func(s *situation) { s.membership.Indispensable = []string{"h1"} },
-	"fence_slow":           func(s *situation) { s.membership.SlowDevices = []string{"the fence device of h2 may need 9s"} },
-	"settings_differ":      func(s *situation) { s.h2.Local.Settings["work_mem"] = mark },
+	"certificate_rejected": func(s *situation) {
+		s.h2.Certificates = []cluster.CertificateFault{{Backend: "h1", Rejected: true, Text: mark}}
+	},
+	"loop_stalled":    func(s *situation) { s.h2.LoopStall = time.Second },
+	"configuration":   func(s *situation) { s.h2.Differs = mark },
+	"host_needed":     func(s *situation) { s.membership.Indispensable = []string{"h1"} },
+	"fence_slow":      func(s *situation) { s.membership.SlowDevices = []string{"the fence device of h2 may need 9s"} },
+	"settings_differ": func(s *situation) { s.h2.Local.Settings["work_mem"] = mark },
 	"members_differ": func(s *situation) {
 		s.h1.Compared, s.h2.Compared = cluster.Values{}, cluster.Values{"auth.database": mark}
 	},

@@ -79,20 +79,21 @@ type member struct {
 	secrets     secrets            // active secrets; after startup, only the reloader uses them
 	identity    *identity.Identity // nil without a watchdog section
 
-	draining          sync.Mutex // held from the start of a drain of sessions until their address has moved
-	leaving           atomic.Bool
-	namesMain         atomic.Bool // true if main has backends and is not the only cluster
-	lag               lagTracker
-	missing           missingAddresses
-	interfaces        interfaceWatch
-	changes           notify.Notifier      // notified when the cluster state or the lease changes
-	registry          *prometheus.Registry // metrics of the process
-	reloadSuccess     prometheus.Gauge
-	fileError         atomic.Pointer[string] // error of the last reload; nil if it succeeded
-	restartKeys       atomic.Pointer[string] // changed keys that need a restart, comma-separated
-	fileStatusChanged notify.Notifier        // notified when fileError or restartKeys changes
-	certificate       certfile.Expiry        // expiry of the listen.tls certificate
-	stop              context.CancelFunc
+	draining               sync.Mutex // held from the start of a drain of sessions until their address has moved
+	leaving                atomic.Bool
+	namesMain              atomic.Bool // true if main has backends and is not the only cluster
+	lag                    lagTracker
+	missing                missingAddresses
+	interfaces             interfaceWatch
+	changes                notify.Notifier      // notified when the cluster state or the lease changes
+	registry               *prometheus.Registry // metrics of the process
+	reloadSuccess          prometheus.Gauge
+	fileError              atomic.Pointer[string] // error of the last reload; nil if it succeeded
+	restartKeys            atomic.Pointer[string] // changed keys that need a restart, comma-separated
+	fileStatusChanged      notify.Notifier        // notified when fileError or restartKeys changes
+	certificate            certfile.Expiry        // expiry of the listen.tls certificate
+	replicationCertificate certfile.Expiry        // expiry of sslcert in agent.replication.options
+	stop                   context.CancelFunc
 }
 
 // newMember constructs all components. It opens no connections and no ports.

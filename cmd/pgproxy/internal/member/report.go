@@ -14,6 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -28,6 +29,9 @@ func (s *stack) report() cluster.Report {
 	}
 	r.Probes, r.Outcome, r.Patroni = s.probeResults(), s.outcome(), s.patroniReport()
 	r.FailingHooks, r.FailingHooksFor = s.hooks.Failing()
+	if faults := s.certificateFaults.Load(); faults != nil {
+		r.Certificates = *faults
+	}
 	if !s.cfg.Witness() {
 		r.Drained, r.BarrierAcknowledged = s.upstream.Drained(), s.upstream.BarrierAcknowledged()
 		r.NoReaders = s.noReaders.reason(lb.WhyNoReaders(s.watchdog.State(), s.monitor.Observations(), &s.running.Load().Balance))
@@ -101,12 +105,18 @@ func (m *member) fileProblems() map[cluster.ProblemKind]string {
 		all[cluster.ProblemFileFaulty] = *fault
 	}
 	check := func(expiry *certfile.Expiry, path string) {
-		if end, soon := expiry.Soon(path, time.Now()); soon {
-			all[cluster.ProblemCertificate] = path + " until " + end.UTC().Format(time.DateTime) + " UTC"
+		if detail := expiry.Soon(path, time.Now()); detail != "" {
+			all[cluster.ProblemCertificate] = detail
 		}
 	}
 	for _, s := range append(m.clusters.stacks(), m.main) {
 		check(&s.certificate, s.running.Load().BackendTLS.CertFile)
+		if p := s.running.Load().Failover.Patroni; s.patroni != nil && p != nil {
+			check(&s.patroniCertificate, p.CertFile)
+		}
+	}
+	if m.cfg.Agent != nil {
+		check(&m.replicationCertificate, libpq.ClientCertificate(m.cfg.Agent.Replication.Options))
 	}
 	check(&m.certificate, m.running().Listen.TLS.CertFile)
 	return all

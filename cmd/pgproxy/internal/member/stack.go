@@ -69,8 +69,10 @@ type stack struct {
 		timeline uint32
 		since    time.Time
 	}
-	noReaders   noReadersTracker
-	certificate certfile.Expiry // expiry of the backend_tls certificate
+	noReaders          noReadersTracker
+	certificate        certfile.Expiry                            // expiry of the backend_tls certificate
+	patroniCertificate certfile.Expiry                            // expiry of the failover.patroni certificate
+	certificateFaults  atomic.Pointer[[]cluster.CertificateFault] // written by watchCertificates
 }
 
 // host is a stack's access to this host's agent, DRBD disk and virtual IPs.
@@ -141,6 +143,7 @@ func (s *stack) start(start func(name string, run func(context.Context) error)) 
 	start("backends", s.watchTargets)
 	start("failover", s.reconciler.Run)
 	start("on_event", s.hooks.Run)
+	start("certificates", s.watchCertificates)
 	start("report", s.nudgeOnProbeChange)
 	if s.patroni != nil {
 		start("patroni", s.patroni.Run)

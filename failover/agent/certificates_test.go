@@ -1,0 +1,46 @@
+package agent
+
+import (
+	"crypto/tls"
+	"net"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/libpq"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
+)
+
+// TestWatchCertificate checks that the replication options decide whether a certificate is verified and watched.
+func TestWatchCertificate(t *testing.T) {
+	ca, other := fake.NewAuthority(t), fake.NewAuthority(t)
+	config := &tls.Config{Certificates: []tls.Certificate{ca.Pair("db")}} // expires in an hour
+	server := fake.NewServer(t, func(conn net.Conn) { _ = tls.Server(conn, config).Handshake() })
+	for options, want := range map[string]string{
+		"sslmode=require":                                       "not watched",
+		"sslmode=require sslrootcert=" + ca.File:                "watched",
+		"sslmode=verify-ca host=other sslrootcert=" + ca.File:   "watched",
+		"sslmode=verify-full sslrootcert=" + ca.File:            "watched",
+		"sslmode=verify-ca sslrootcert=" + other.File:           "rejected",
+		"sslmode=verify-full host=other sslrootcert=" + ca.File: "rejected",
+	} {
+		cfg, err := libpq.ParseConfig("host=db user=repl " + options)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var w certfile.Watch
+		watchCertificate(&w, "h1", cfg.TLSConfig)
+		conn, err := (&tls.Dialer{Config: cfg.TLSConfig}).DialContext(t.Context(), "tcp", server.Address)
+		got := "rejected"
+		if err == nil {
+			_ = conn.Close()
+			if got = "watched"; len(w.Faults()) == 0 {
+				got = "not watched"
+			}
+		} else if !certfile.Rejected(err) {
+			got = err.Error()
+		}
+		if got != want {
+			t.Errorf("with %s, the certificate is %s, want %s", options, got, want)
+		}
+	}
+}
