@@ -8,7 +8,8 @@ if [ "$1" = purge ]; then
 		rm -f /etc/systemd/system/*.wants/"$unit" /etc/systemd/system/*.requires/"$unit"
 	done
 	# pgproxy init and join have written these drop-ins.
-	for file in /etc/systemd/system/pgproxy.service.d/pg_hba.conf /etc/systemd/system/postgresql.service.d/pgproxy.conf; do
+	for file in /etc/systemd/system/pgproxy.service.d/pg_hba.conf /etc/systemd/system/postgresql.service.d/pgproxy.conf \
+		/etc/systemd/system/*.service.d/zz-pgproxy.conf; do
 		rm -f "$file"
 		rmdir "${file%/*}" 2>/dev/null || true
 	done

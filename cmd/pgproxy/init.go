@@ -38,7 +38,7 @@ Later hosts can join from this host's subnet. If they will be in other subnets, 
 --allow. For further keys of pgproxy.yaml, such as the port, more networks or fence devices, write
 them to a file and pass it with --config. The hosts that join inherit them.
 
-If "pgproxy status" notes that release 1.0.1 has set up the cluster, run the command with
+If "pgproxy status" notes that an earlier release has set up the cluster, run the command with
 --update on each host that has a server.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.Stdin, c.Stdout = cmd.InOrStdin(), cmd.OutOrStdout()
@@ -54,7 +54,7 @@ If "pgproxy status" notes that release 1.0.1 has set up the cluster, run the com
 	flags := cmd.Flags()
 	flags.StringArrayVar(&c.VIPs, "vip", nil, "virtual IP for clients: an unused address in this host's subnet, such as 10.77.0.100/24; can be repeated")
 	flags.StringVarP(&c.ConfigFile, "config", "c", "", "file with further keys for pgproxy.yaml")
-	flags.BoolVar(&update, "update", false, "give this host of a cluster from an earlier pgproxy init the server's rules and TLS")
+	flags.BoolVar(&update, "update", false, "give this host of a cluster from an earlier pgproxy init the server's rules, TLS and the systemd drop-ins")
 	flags.StringVar(&c.Name, "name", "", "name of this host in the cluster; the default is the host name without its domain")
 	flags.StringVar(&c.Address, "address", "", "IP address at which the other hosts reach this one; the default is the one in the subnet of --vip, or the only one")
 	flags.StringVar(&c.Interface, "interface", "", "network interface for the virtual IP; the default is the one in its subnet")

@@ -67,7 +67,7 @@ type Report struct {
 	Certificates []CertificateFault `json:"certificates,omitempty"`
 	// HBAFault is the reason why the member cannot update the members' lines in its server's pg_hba.conf, or empty.
 	HBAFault string `json:"hba_fault,omitempty"`
-	// EarlierSetUp describes the access that the earlier pgproxy init has left open on the member's host, or is empty.
+	// EarlierSetUp describes the risks that an earlier pgproxy init has left on the member's host, or is empty.
 	EarlierSetUp string `json:"earlier_set_up,omitempty"`
 	// Unreached lists the virtual IPs of other members that this member cannot connect to.
 	Unreached []Unreached `json:"unreached,omitempty"`

@@ -402,7 +402,7 @@ var Kinds = []Kind{
 	{
 		Name: "earlier_init", Severity: Note,
 		Text:    "the set-up by pgproxy init needs an update: %s; run pgproxy init --update on this host (docs/existing-server.md)",
-		Meaning: "An earlier `pgproxy init` has admitted more clients than the server did, or offers them no TLS.",
+		Meaning: "An earlier `pgproxy init` has admitted more clients than the server did, offers them no TLS, or has not turned off systemd's restarts of the server.",
 		Remedy:  "Follow [these steps](existing-server.md#clusters-from-an-earlier-init).",
 	},
 	{

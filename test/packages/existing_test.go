@@ -275,7 +275,7 @@ test "$(psql -Atc 'TABLE kept' copy$PGPORT)" = 42`)
 	m.run("make-ssl-cert generate-default-snakeoil --force-overwrite; systemctl reload postgresql")
 	m.wait("both ports have the new certificate", "", fmt.Sprintf(`a=$(%s) && test "$a" = "$(%s)" && test "$a" != '%s'`, certificate("5432"), certificate("9999"), strings.TrimSpace(old)))
 
-	m.run("apt-get purge -y pgproxy && ! ls /etc/systemd/system/*.service.d/pg*.conf")
+	m.run("apt-get purge -y pgproxy && ! ls /etc/systemd/system/*.service.d | grep -E 'pg.*conf'")
 }
 
 // TestJoinIntoMountPoints joins a host whose directories cannot be renamed, and whose certificate and HBA file are in

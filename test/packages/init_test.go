@@ -56,6 +56,8 @@ func TestThreeCommands(t *testing.T) {
 	h1 := c.hosts["h1"]
 	h1.server()
 
+	h1.restartOnFailure()
+
 	start := time.Now()
 	c.all(func(_ string, m *machine) { m.put(deb); m.run(install) })
 	joins := printedJoins(t, h1.run(initialize+" --yes"), 2)
@@ -66,6 +68,7 @@ func TestThreeCommands(t *testing.T) {
 	if out := h1.run("cd /; sudo -u postgres pgproxy check --servers"); strings.Contains(out, "warning") {
 		t.Errorf("the new cluster has warnings:\n%s", out)
 	}
+	h1.updateNoRestart()
 	c.losePrimary()
 
 	h4 := boot(t, lab, "h4", debian)
@@ -87,6 +90,9 @@ func TestThreeCommands(t *testing.T) {
 		leaving = standbys[1][1]
 	}
 	c.hosts[leaving].run("sudo pgproxy leave --yes")
+	if left := c.hosts[leaving].run("find /etc/systemd/system -name '*pgproxy.conf'"); left != "" {
+		t.Errorf("after leave these drop-ins exist: %q, want none", left)
+	}
 	h4.awaitHealthy("h[23]")
 	t.Logf("the longest gap between two writes was %v", w.stop())
 	if len(w.failures()) > 0 {

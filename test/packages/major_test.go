@@ -54,7 +54,7 @@ func TestMajorFrom13(t *testing.T) {
 		h2.run("echo 'host app intruder all reject' >>/etc/postgresql/13/main/pg_hba.conf")
 		s.refuse("17 --lose-slots", "h2: the server's configuration has changed")
 		s.prepare(17, archive+" --unset vacuum_defer_cleanup_age")
-		h1.runWithInput(lateExecStop, "mkdir /etc/systemd/system/postgresql@13-main.service.d && cat >/etc/systemd/system/postgresql@13-main.service.d/late.conf")
+		h1.runWithInput(lateExecStop, "mkdir -p /etc/systemd/system/postgresql@13-main.service.d && cat >/etc/systemd/system/postgresql@13-main.service.d/late.conf")
 		h1.run("systemctl daemon-reload && systemctl is-active postgresql@13-main && systemctl reload postgresql")
 		s.withClients(func() { s.succeed(17, "--lose-slots") })
 

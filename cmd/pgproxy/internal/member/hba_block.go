@@ -117,7 +117,7 @@ func (k *blockKeeper) update(force bool) {
 		return
 	}
 	k.lastHosts, k.updatedAt = hosts, time.Now()
-	if was := k.earlier.Load(); !force && (was == nil || *was != "") {
+	if !force {
 		k.earlier.Store(new(k.findEarlier()))
 	}
 	file := k.file()

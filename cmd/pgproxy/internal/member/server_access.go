@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/hbablock"
@@ -66,8 +67,8 @@ func configuredHBAFile(a *agent.Config, settings map[string]string) string {
 	return pgconf.Resolve(filepath.Join(a.DataDirectory, "PG_VERSION"), file)
 }
 
-// EarlierSetUp describes the access that the earlier pgproxy init has left open on this host. It returns "" if there
-// is none. It reads the server's files, and the file at path, whose configuration is c.
+// EarlierSetUp describes the risks that an earlier pgproxy init has left on this host. It returns "" if there
+// are none. It reads the server's files, and the file at path, whose configuration is c.
 func EarlierSetUp(c *configs.Config, path string) string {
 	if c.Agent == nil {
 		return ""
@@ -86,6 +87,11 @@ func EarlierSetUp(c *configs.Config, path string) string {
 	byInit := earlier.Found() || strings.HasPrefix(string(config), WrittenBy)
 	if t := c.Listen.TLS; byInit && t.CertFile == "" && t.Mode != admission.TLSDisable && pgconf.IsOn(settings["ssl"]) {
 		open = append(open, "pgproxy offers no TLS although the server does")
+	}
+	if byInit && c.Failover.Mode == failover.ModeManaged {
+		if unit := unguardedUnit("/", c.Agent.DataDirectory); unit != "" {
+			open = append(open, "pgproxy has not turned off systemd's restarts of "+unit)
+		}
 	}
 	return strings.Join(open, ", and ")
 }

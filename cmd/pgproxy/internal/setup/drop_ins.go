@@ -5,11 +5,14 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 )
 
-// packaging/postremove.sh removes these files too.
+// packaging/postremove.sh removes these files too, and each member.NoRestartFile.
 const (
 	serviceDropIn = "/etc/systemd/system/pgproxy.service.d/pg_hba.conf"
 	reloadDropIn  = "/etc/systemd/system/postgresql.service.d/pgproxy.conf"
@@ -36,18 +39,44 @@ func writableDirectory(hbaFile string) string {
 	return ""
 }
 
+// noRestart keeps systemd from restarting a server that has crashed. PGDG's unit would otherwise start a replaced
+// primary as a primary. The unit can still be started, for example by agent.start_command.
+const noRestart = `# Written by pgproxy. Only pgproxy may restart the server, because another host may have become the primary.
+[Service]
+Restart=no
+RestartForceExitStatus=
+`
+
+// A dropIn is a file that changes a systemd unit.
+type dropIn struct{ path, text, purpose string }
+
+func (d dropIn) installed() bool { return readText(d.path) == d.text }
+
+// dropIns returns the files that HandOver writes.
+func (s *Server) dropIns(hbaFile string) (all []dropIn) {
+	// The server may be running in a unit of the operator's.
+	for _, unit := range slices.Compact([]string{s.Unit, member.ServerUnit("/", s.DataDirectory)}) {
+		if unit != "" {
+			all = append(all, dropIn{member.NoRestartFile(unit), noRestart, "keep systemd from restarting " + unit})
+		}
+	}
+	if dir := writableDirectory(hbaFile); hbaFile != "" && dir != "" {
+		text := "# Written by pgproxy. The agent keeps the members' addresses in pg_hba.conf current.\n" +
+			"[Service]\nReadWritePaths=" + strconv.Quote("-"+strings.ReplaceAll(dir, "%", "%%")) + "\n"
+		all = append(all, dropIn{serviceDropIn, text, "let the service write to " + dir})
+	}
+	if s.StartFile != "" {
+		all = append(all, dropIn{reloadDropIn, reloadAll, `keep "systemctl reload postgresql" working`})
+	}
+	return all
+}
+
 // HandOver returns the step after which pgproxy starts the server. hbaFile is the server's HBA file if that has
 // pgproxy's block, and otherwise "".
 func (s *Server) HandOver(hbaFile string) Step {
-	step, files := s.DisableAtBoot(), map[string]string{}
-	if dir := writableDirectory(hbaFile); hbaFile != "" && dir != "" {
-		files[serviceDropIn] = "# Written by pgproxy. The agent keeps the members' addresses in pg_hba.conf current.\n" +
-			"[Service]\nReadWritePaths=" + strconv.Quote("-"+strings.ReplaceAll(dir, "%", "%%")) + "\n"
-		step.Details = append(step.Details, "let the service write to "+dir+" ("+serviceDropIn+")")
-	}
-	if s.StartFile != "" {
-		files[reloadDropIn] = reloadAll
-		step.Details = append(step.Details, "keep \"systemctl reload postgresql\" working ("+reloadDropIn+")")
+	step, files := s.DisableAtBoot(), s.dropIns(hbaFile)
+	for _, f := range files {
+		step.Details = append(step.Details, f.purpose+" ("+f.path+")")
 	}
 	step.Details = append(step.Details,
 		"once pgproxy has started the server, systemctl does not stop or restart it, and neither does a minor upgrade; use pgproxy restart")
@@ -56,8 +85,8 @@ func (s *Server) HandOver(hbaFile string) Step {
 	}
 	disable := step.Do
 	step.Do = func(ctx context.Context) error {
-		for path, text := range files {
-			if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), WriteFile(path, []byte(text), Owner{}, 0o644)); err != nil {
+		for _, f := range files {
+			if err := errors.Join(os.MkdirAll(filepath.Dir(f.path), 0o755), WriteFile(f.path, []byte(f.text), Owner{}, 0o644)); err != nil {
 				return err
 			}
 		}
@@ -71,7 +100,7 @@ func (s *Server) HandOver(hbaFile string) Step {
 
 // removeDropIns removes the files that HandOver has written.
 func removeDropIns(ctx context.Context) error {
-	for _, path := range []string{serviceDropIn, reloadDropIn} {
+	for _, path := range append(glob("/", member.NoRestartFile("*")), serviceDropIn, reloadDropIn) {
 		if err := ignoreMissing(os.Remove(path)); err != nil {
 			return err
 		}

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/hbablock"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -19,7 +20,7 @@ import (
 const beforeUpdate = ".before-update"
 
 // Update implements pgproxy init --update. It gives a host of a cluster from the earlier pgproxy init the client
-// rules, the TLS and the block in pg_hba.conf that init sets up now.
+// rules, the TLS, the block in pg_hba.conf and the systemd drop-ins that init sets up now.
 //
 // The lines of the earlier init are replaced last, because their absence ends the note in pgproxy status.
 type Update struct{ Dialog }
@@ -52,13 +53,24 @@ func (c *Update) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if !a.earlier.Found() && !(a.usesServerCertificate() && strings.HasPrefix(readText(ConfigFile), member.WrittenBy)) {
+	var plan Plan
+	switch byInit := strings.HasPrefix(readText(ConfigFile), member.WrittenBy); {
+	case a.earlier.Found() || byInit && a.usesServerCertificate():
+		if plan, err = updatePlan(ctx, a); err != nil {
+			return err
+		}
+	case byInit && cfg.Failover.Mode == failover.ModeManaged && slices.ContainsFunc(s.dropIns(a.file), func(d dropIn) bool { return !d.installed() }):
+		plan.Heading = "pgproxy init --update will change the systemd units of " + cfg.Name + ". It restarts nothing."
+		plan.Add(s.HandOver(a.file))
+	default:
+		// An interrupted run may have written the drop-ins without loading them.
+		if !c.DryRun {
+			if _, err := Systemctl(ctx, "daemon-reload"); err != nil {
+				return err
+			}
+		}
 		c.Printf("%s has no line of the earlier pgproxy init, so there is nothing to update.\n", a.file)
 		return nil
-	}
-	plan, err := updatePlan(ctx, a)
-	if err != nil {
-		return err
 	}
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err

@@ -141,7 +141,7 @@ func (s *Server) DisableAtBoot() Step {
 	case s.Unit != "":
 		step.Details = []string{"systemctl disable " + s.Unit}
 	default:
-		step.Details = []string{"no known systemd unit starts this server; if one of yours does, disable it yourself"}
+		step.Details = []string{"no known systemd unit starts this server; if one of yours does, disable it and set Restart=no yourself"}
 	}
 	step.Do = func(ctx context.Context) (err error) {
 		if s.StartFile != "" {

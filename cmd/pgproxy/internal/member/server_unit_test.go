@@ -1,0 +1,36 @@
+package member
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestUnguardedUnit(t *testing.T) {
+	for _, c := range []struct{ groups, guarded, want string }{
+		{"0::/system.slice/postgresql-17.service\n", "postgresql-16.service", "postgresql-17.service"},
+		{"0::/system.slice/postgresql-17.service\n", "postgresql-17.service", ""},
+		{"0::/system.slice/system-postgresql.slice/postgresql@15-main.service\n", "other.service", "postgresql@15-main.service"},
+		{"2:cpu:/\n1:name=systemd:/system.slice/postgresql.service\n", "other.service", "postgresql.service"},
+		{"0::/system.slice/pgproxy.service\n", "other.service", ""},
+		{"0::/user.slice/user-26.slice/user@26.service/app.slice/postgresql.service\n", "other.service", ""},
+	} {
+		root := t.TempDir()
+		for name, content := range map[string]string{
+			"data/postmaster.pid":    "77\n/data\n1700000000\n5432\n/tmp\n*\n1 1\nready\n",
+			"proc/77/cgroup":         c.groups,
+			NoRestartFile(c.guarded): "",
+		} {
+			path := filepath.Join(root, name)
+			if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+				t.Fatal(err)
+			}
+			if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := unguardedUnit(root, filepath.Join(root, "data")); got != c.want {
+			t.Errorf("unguardedUnit in %q with a drop-in for %s = %q, want %q", c.groups, c.guarded, got, c.want)
+		}
+	}
+}

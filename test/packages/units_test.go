@@ -1,0 +1,28 @@
+package packages
+
+const serverUnit = "postgresql@15-main.service"
+
+// restartOnFailure gives the server's unit the setting that PGDG's unit has.
+func (m *machine) restartOnFailure() {
+	m.t.Helper()
+	m.runWithInput("[Service]\nRestart=on-failure\n", "d=/etc/systemd/system/"+serverUnit+".d; mkdir -p $d && cat >$d/restart.conf && systemctl daemon-reload")
+}
+
+// updateNoRestart checks that init has overridden restartOnFailure. It then returns the host to the state in which
+// release 1.1.0 left it, and follows the note about that.
+func (m *machine) updateNoRestart() {
+	m.t.Helper()
+	expect := func(want string) {
+		m.t.Helper()
+		if got := m.run("systemctl show --property=Restart --value " + serverUnit); got != want+"\n" {
+			m.t.Fatalf("%s has Restart=%q, want %q", serverUnit, got, want)
+		}
+	}
+	expect("no")
+	m.run("rm /etc/systemd/system/" + serverUnit + ".d/zz-pgproxy.conf && systemctl daemon-reload")
+	expect("on-failure")
+	m.wait("status has the note", "", "pgproxy status | grep 'restarts of "+serverUnit+".*init --update'")
+	m.run("pgproxy init --update --yes")
+	expect("no")
+	m.wait("the note is gone", "", `s=$(pgproxy status) && ! echo "$s" | grep 'init --update'`)
+}
