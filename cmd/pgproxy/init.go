@@ -32,7 +32,8 @@ only if a setting requires that. It then writes the files in /etc/pgproxy, start
 prints the commands for the next hosts.
 
 The command shows its plan and asks before it changes anything. After an interruption, run it
-again. It refuses a standby, a virtual IP that is in use, and a host that was set up in another way.
+again. It refuses a standby, a virtual IP that is in use, a host that was set up in another way,
+and a host on which the service of another cluster manager is enabled or active.
 
 Later hosts can join from this host's subnet. If they will be in other subnets, name those with
 --allow. For further keys of pgproxy.yaml, such as the port, more networks or fence devices, write

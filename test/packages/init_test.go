@@ -60,8 +60,11 @@ func TestThreeCommands(t *testing.T) {
 
 	start := time.Now()
 	c.all(func(_ string, m *machine) { m.put(deb); m.run(install) })
+	h1.refusesNextToPatroni(initialize + " --yes")
+	h1.run("systemctl disable patroni@15-main")
 	joins := printedJoins(t, h1.run(initialize+" --yes"), 2)
-	c.hosts["h2"].run("sudo " + joins[0] + " --yes")
+	c.hosts["h2"].refusesNextToPatroni("sudo " + joins[0] + " --yes")
+	c.hosts["h2"].run("sudo " + joins[0] + " --yes --ignore-managers")
 	c.hosts["h3"].run("sudo " + joins[1] + " --yes")
 	h1.awaitHealthy("h1")
 	t.Logf("the three hosts were set up in %v", time.Since(start).Round(time.Second))

@@ -8,6 +8,14 @@ func (m *machine) restartOnFailure() {
 	m.runWithInput("[Service]\nRestart=on-failure\n", "d=/etc/systemd/system/"+serverUnit+".d; mkdir -p $d && cat >$d/restart.conf && systemctl daemon-reload")
 }
 
+// refusesNextToPatroni checks that a command refuses to run while an instance of Patroni's unit is enabled.
+func (m *machine) refusesNextToPatroni(line string) {
+	m.t.Helper()
+	m.runWithInput("[Service]\nExecStart=/bin/true\n[Install]\nWantedBy=multi-user.target\n",
+		"cat >/etc/systemd/system/patroni@.service && systemctl enable patroni@15-main")
+	m.refuses(line, "patroni@15-main.service is enabled")
+}
+
 // updateNoRestart checks that init has overridden restartOnFailure. It then returns the host to the state in which
 // release 1.1.0 left it, and follows the note about that.
 func (m *machine) updateNoRestart() {

@@ -185,6 +185,9 @@ func (j *joining) inspectHost(ctx context.Context) (err error) {
 		return fmt.Errorf("%w; a host without a server joins with --witness", err)
 	}
 	s := j.server
+	if err := j.Server.checkManagers(ctx); err != nil {
+		return err
+	}
 	j.owner = s.Owner
 	if port, err := strconv.Atoi(j.progress.Settings["port"]); err == nil && j.progress.Unused == s.DataDirectory && isEmptyDirectory(s.DataDirectory) {
 		first, _, _ := strings.Cut(j.progress.Settings["unix_socket_directories"], ",")

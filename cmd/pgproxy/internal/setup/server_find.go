@@ -23,6 +23,8 @@ type ServerFlags struct {
 	DataDirectory string
 	ConfigFile    string
 	BinDirectory  string
+
+	IgnoreManagers bool // see checkManagers
 }
 
 // AddFlags defines the flags.
@@ -30,6 +32,7 @@ func (f *ServerFlags) AddFlags(flags *pflag.FlagSet) {
 	flags.StringVar(&f.DataDirectory, "data-directory", "", "PostgreSQL's data directory; needed if this host has several, or one in an unusual place")
 	flags.StringVar(&f.ConfigFile, "postgresql-conf", "", "path of postgresql.conf, if it is neither in Debian's place nor in the data directory")
 	flags.StringVar(&f.BinDirectory, "bin-directory", "", "directory of PostgreSQL's programs, if they are not from a Debian, PGDG or Red Hat package")
+	flags.BoolVar(&f.IgnoreManagers, "ignore-managers", false, "continue although the service of Pacemaker, Patroni or another cluster manager is enabled or active")
 }
 
 // FindServer returns the server on this host. It does not need a running server or an initialized data directory.

@@ -1,0 +1,21 @@
+package setup
+
+import "testing"
+
+func TestRefuseManagers(t *testing.T) {
+	unit := func(id, active, file string) string {
+		return "Id=" + id + "\nActiveState=" + active + "\nUnitFileState=" + file
+	}
+	unused := unit("pacemaker.service", "inactive", "disabled")
+	for units, want := range map[string]string{
+		"":     "",
+		unused: "",
+		unit("pacemaker.service", "failed", "masked"):                            "",
+		unit("pacemaker.service", "active", "disabled"):                          "pacemaker.service is active, and Pacemaker would work against pgproxy; to replace it, follow migrate-pacemaker.md",
+		unit("repmgr-17.service", "activating", "disabled"):                      "Other cluster managers",
+		unit("pgautofailover.service", "failed", "enabled-runtime"):              "pgautofailover.service is enabled",
+		unused + "\n\n" + unit("patroni@15-main.service", "inactive", "enabled"): "migrate-patroni.md",
+	} {
+		wantError(t, units, refuseManagers(units), want)
+	}
+}
