@@ -346,7 +346,7 @@ func (l *loop) advance(ctx context.Context) {
 		l.preempt(s)
 		return
 	}
-	if !l.fresh {
+	if !l.fresh || l.staysDown() {
 		return
 	}
 	// Housekeeping saves the server's paths and configuration files, which a switch of the version replaces.

@@ -22,11 +22,12 @@ func TestPrimarysHostShutsDown(t *testing.T) {
 		p.order(p.h1, "promote", "h1")
 	}
 	p.h1.Env = []string{"RUNTIME_DIRECTORY=" + p.h1.SocketDir}
+	// stays checks that h1 remains the primary. An empty reason means that only pgproxy stops.
 	stays := func(reason string) {
 		t.Helper()
 		p.must(p.h1.StopMember(ctx))
-		if standby, err := p.h1.Query(ctx, "SELECT pg_is_in_recovery()::text"); standby != "false" {
-			t.Fatalf("h1 is in recovery: %q (%v), want false", standby, err)
+		if runs, want := p.h1.ServerRuns(), reason == ""; runs != want {
+			t.Fatalf("the server of h1 runs after its member has stopped: %v, want %v", runs, want)
 		}
 		if log, err := os.ReadFile(p.h1.MemberLog); !strings.Contains(string(log), reason) {
 			t.Fatalf("the log lacks %q (%v):\n%s", reason, err, log)
@@ -34,6 +35,9 @@ func TestPrimarysHostShutsDown(t *testing.T) {
 		p.must(p.h1.StartMember())
 		p.says(p.h1, "watchdog", " follower ") // writes can return through h2 before h1 accepts commands
 		p.writes()
+		if standby, err := p.h1.Query(ctx, "SELECT pg_is_in_recovery()::text"); standby != "false" {
+			t.Fatalf("h1 is in recovery: %q (%v), want false", standby, err)
+		}
 	}
 	p.whole(p.h1)
 	stays("")
@@ -54,6 +58,14 @@ func TestPrimarysHostShutsDown(t *testing.T) {
 
 	p.whole(p.h1)
 	p.must(p.h1.StopMember(ctx))
+	if p.h1.ServerRuns() {
+		t.Fatal("the server of h1 runs after the switchover, want it stopped")
+	}
+	log, err := os.ReadFile(p.h1.ServerLog())
+	p.must(err)
+	if end := string(log[max(0, strings.LastIndex(string(log), "starting PostgreSQL")):]); strings.Contains(end, "entering standby mode") {
+		t.Fatalf("the last start of the server of h1 was as a standby, want no start after the switchover:\n%s", end)
+	}
 	p.must(powerOff(p.h1))
 	p.writes()
 	p.says(p.h2, "status", "primary h2", "loss of h2 would")

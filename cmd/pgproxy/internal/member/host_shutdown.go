@@ -30,26 +30,41 @@ const (
 	afterMoveLimit = 30 * time.Second
 )
 
-// moveServerAtShutdown switches over to another host if this host has the primary and is shutting down. One of two
-// members can then hand back its vote. DRBD's own units would otherwise disconnect the disk while it is primary,
-// which marks the other disk Outdated and prevents a failover. If only pgproxy is stopping, the server stays.
-func (m *member) moveServerAtShutdown(ctx context.Context) {
+// expectShutdown reports whether the host of a managed server is shutting down, and tells the agent if so. If only
+// pgproxy is stopping, the server keeps its role and keeps running.
+func (m *member) expectShutdown(ctx context.Context) bool {
 	if m.agent == nil || m.running().Failover.Mode != failover.ModeManaged {
-		return
+		return false
 	}
+	shutdown, err := m.hostShutsDown(ctx)
+	if err != nil {
+		m.log.Warn("cannot determine whether the host is shutting down, so the server is neither moved nor stopped", "err", err)
+	}
+	if shutdown {
+		m.agent.ExpectShutdown()
+	}
+	return shutdown
+}
+
+// stopServerAtShutdown stops the server after the agent has ended. A server that the agent has started would otherwise
+// outlive its unit, and get only systemd's final SIGTERM, after the file systems should have been unmounted.
+func (m *member) stopServerAtShutdown(ctx context.Context) {
+	m.log.Info("the host is shutting down: stopping the server")
+	NotifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (m.cfg.Agent.StopTimeout + afterMoveLimit).Microseconds()))
+	if err := m.agent.StopServer(ctx); err != nil {
+		m.log.Error("the host is shutting down, and the server was not stopped", "err", err)
+	}
+}
+
+// moveServerAtShutdown switches over to another host if this host, which is shutting down, has the primary. One of two
+// members can then hand back its vote. DRBD's own units would otherwise disconnect the disk while it is primary,
+// which marks the other disk Outdated and prevents a failover.
+func (m *member) moveServerAtShutdown(ctx context.Context) {
 	self, s := m.ownBackend(), m.caughtUpState()
 	// A running operation may still bring the primary to this host.
 	if len(s.Backends) < 2 || !hasPrimary(s, self) && s.Operation == nil {
 		return
 	}
-	shutdown, err := m.hostShutsDown(ctx)
-	if err != nil {
-		m.log.Warn("cannot determine whether the host is shutting down, so the server is not moved", "err", err)
-	}
-	if !shutdown {
-		return
-	}
-	m.agent.ExpectShutdown()
 	m.log.Info("the host is shutting down: moving the server to the other host")
 	NotifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (shutdownMoveLimit + afterMoveLimit).Microseconds()))
 	ctx, cancel := context.WithTimeout(ctx, shutdownMoveLimit)

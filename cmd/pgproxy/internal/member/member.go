@@ -193,9 +193,9 @@ func (m *member) cancel(ctx context.Context, pid uint32, secret []byte) bool {
 	return m.server != nil && m.server.CancelHere(ctx, pid, secret)
 }
 
-// run runs all components until ctx is canceled or an operator stops the member. A shutdown first moves a
-// server on a DRBD disk to the other host, if the whole host is shutting down. It then moves the virtual IPs,
-// stops serving clients, transfers leadership, and finally stops the remaining components. If one component
+// run runs all components until ctx is canceled or an operator stops the member. A shutdown moves the
+// virtual IPs, stops serving clients, transfers leadership, and stops the remaining components. If the whole host is
+// shutting down, it moves the primary to another host before that, and stops the server afterward. If one component
 // fails, all others are stopped.
 func (m *member) run(ctx context.Context) error {
 	ctx, m.stop = context.WithCancel(ctx)
@@ -254,10 +254,13 @@ func (m *member) run(ctx context.Context) error {
 		m.leaveCluster(background)
 		return err
 	})
+	hostStops := false // read after parts.Wait
 	parts.Go(func() error {
 		select {
 		case <-ctx.Done():
-			m.moveServerAtShutdown(background)
+			if hostStops = m.expectShutdown(background); hostStops {
+				m.moveServerAtShutdown(background)
+			}
 			if m.releaseAddresses(background) {
 				release()
 				<-released
@@ -275,7 +278,11 @@ func (m *member) run(ctx context.Context) error {
 		}
 		return nil
 	})
-	return parts.Wait()
+	err := parts.Wait()
+	if hostStops {
+		m.stopServerAtShutdown(context.WithoutCancel(ctx))
+	}
+	return err
 }
 
 // starter returns a function that runs a named component in parts until ctx is canceled.

@@ -27,6 +27,9 @@ const (
 // ExpectShutdown notes that systemd is shutting down the host, so that agent.stop_command may block.
 func (s *Server) ExpectShutdown() { s.hostStops.Store(true) }
 
+// ExpectsShutdown reports whether ExpectShutdown has been called.
+func (s *Server) ExpectsShutdown() bool { return s.hostStops.Load() }
+
 // StopFast requests a fast shutdown and waits up to the given time for all server processes to exit. It never
 // escalates.
 func (s *Server) StopFast(ctx context.Context, within time.Duration) error {
