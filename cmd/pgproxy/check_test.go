@@ -125,7 +125,7 @@ func TestCheck(t *testing.T) {
 					"agent:\n  data_directory: /data\n  bin_directory: .\n  replication: {options: \"keepalives_idle=30 ssl_mode=require\"}\n",
 			},
 			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:5:3: agent.bin_directory: cannot run postgres, pg_ctl, pg_controldata, pg_rewind, pg_basebackup\n" +
+			stderr: "warning: DIR/pgproxy.yaml:5:3: agent.bin_directory: cannot run postgres, pg_ctl, pg_controldata, pg_rewind, pg_basebackup, pg_waldump\n" +
 				"warning: DIR/pgproxy.yaml:6:17: agent.replication.options: libpq has no keyword \"ssl_mode\": a standby could not connect\n",
 		},
 		{
@@ -135,7 +135,7 @@ func TestCheck(t *testing.T) {
 					"agent:\n  data_directory: /data\n  bin_directory: .\n  connect: host=/run prot=5433\n  replication: {options: \"sslmode=verify_full\"}\n",
 			},
 			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:5:3: agent.bin_directory: cannot run postgres, pg_ctl, pg_controldata, pg_rewind, pg_basebackup\n" +
+			stderr: "warning: DIR/pgproxy.yaml:5:3: agent.bin_directory: cannot run postgres, pg_ctl, pg_controldata, pg_rewind, pg_basebackup, pg_waldump\n" +
 				"warning: DIR/pgproxy.yaml:6:3: agent.connect: libpq has no keyword \"prot\": it is ignored\n" +
 				"warning: DIR/pgproxy.yaml:7:17: agent.replication.options: the options are invalid, so no standby can connect: failed to configure TLS (sslmode is invalid)\n",
 		},

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"net"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -41,9 +43,9 @@ func (c Config) Lacks() []Lack {
 	var all []Lack
 	var missing []string
 	programs := []string{"postgres", "pg_ctl", "pg_controldata"}
-	// A server on a DRBD disk is never rewound or rebuilt.
+	// A server on a DRBD disk is never a standby, and is never rewound or rebuilt.
 	if c.Storage == nil {
-		programs = append(programs, "pg_rewind", "pg_basebackup")
+		programs = append(programs, "pg_rewind", "pg_basebackup", "pg_waldump")
 	}
 	for _, program := range programs {
 		path := program
@@ -55,7 +57,7 @@ func (c Config) Lacks() []Lack {
 		}
 	}
 	if len(missing) > 0 {
-		all = append(all, Lack{"agent.bin_directory", "cannot run " + strings.Join(missing, ", ")})
+		all = append(all, Lack{"agent.bin_directory", "cannot run " + strings.Join(missing, ", ") + installAdvice(c.BinDirectory, missing)})
 	}
 	if c.ConfigFile != "" && !disk.Exists(c.ConfigFile) {
 		all = append(all, Lack{"agent.config_file", "there is no " + c.ConfigFile})
@@ -73,6 +75,35 @@ func (c Config) Lacks() []Lack {
 		all = append(all, Lack{"agent.connect", fmt.Sprintf("libpq has no keyword %q: it is ignored", word)})
 	}
 	return all
+}
+
+// versionedPrograms matches the directories of the programs in Debian's packages and in PGDG's rpm packages.
+var versionedPrograms = regexp.MustCompile(`^/usr/(?:lib/postgresql/(\d+)|pgsql-(\d+))/bin$`)
+
+// installAdvice returns the end of a message that names the packages of the missing programs. It returns "" if the
+// directory does not belong to a known package. An empty directory stands for PATH.
+func installAdvice(dir string, missing []string) string {
+	if path, err := exec.LookPath("postgres"); dir == "" && err == nil {
+		dir = filepath.Dir(disk.Resolve(path))
+	}
+	var server string
+	var others map[string]string // the programs that are not in the server's package
+	switch m := versionedPrograms.FindStringSubmatch(filepath.Clean(dir)); {
+	case m != nil && m[1] != "":
+		server, others = "postgresql-"+m[1], map[string]string{"pg_basebackup": "postgresql-client-" + m[1]}
+	case m != nil:
+		server, others = "postgresql"+m[2]+"-server", map[string]string{"pg_basebackup": "postgresql" + m[2], "pg_waldump": "postgresql" + m[2]}
+	case filepath.Clean(dir) == "/usr/bin":
+		server, others = "postgresql-server", map[string]string{"pg_waldump": "postgresql-contrib"}
+	default:
+		return ""
+	}
+	var packages []string
+	for _, program := range missing {
+		packages = append(packages, cmp.Or(others[program], server))
+	}
+	slices.Sort(packages)
+	return "; install " + strings.Join(slices.Compact(packages), " and ")
 }
 
 // Lacks queries the servers and returns the missing prerequisites that would prevent this server from

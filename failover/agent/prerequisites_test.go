@@ -187,3 +187,17 @@ func TestWaitsFromStart(t *testing.T) {
 		}
 	}
 }
+
+func TestInstallAdvice(t *testing.T) {
+	for _, c := range []struct{ dir, missing, want string }{
+		{"/usr/bin", "pg_waldump", "; install postgresql-contrib"},
+		{"/usr/bin/", "pg_ctl pg_rewind pg_waldump", "; install postgresql-contrib and postgresql-server"},
+		{"/usr/pgsql-17/bin", "pg_rewind pg_waldump", "; install postgresql17 and postgresql17-server"},
+		{"/usr/lib/postgresql/15/bin", "pg_basebackup pg_waldump", "; install postgresql-15 and postgresql-client-15"},
+		{"/opt/engine/bin", "pg_waldump", ""},
+	} {
+		if got := installAdvice(c.dir, strings.Fields(c.missing)); got != c.want {
+			t.Errorf("installAdvice(%q, %q) = %q, want %q", c.dir, c.missing, got, c.want)
+		}
+	}
+}

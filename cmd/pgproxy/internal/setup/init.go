@@ -112,7 +112,7 @@ func resumedPlan(ctx context.Context, host firstHost, server *Server, wanted *co
 
 // plan inspects a host that has no configuration file, and returns the steps up to writing that file.
 func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft) (Plan, error) {
-	if err := errors.Join(c.Server.checkManagers(ctx), checkNoMember(), host.checkFree(ctx, d.cfg), checkOwnPrimary(server)); err != nil {
+	if err := errors.Join(c.Server.checkManagers(ctx), server.checkPrograms(), checkNoMember(), host.checkFree(ctx, d.cfg), checkOwnPrimary(server)); err != nil {
 		return Plan{}, err
 	}
 	if err := c.ensureRunning(ctx, server); err != nil {

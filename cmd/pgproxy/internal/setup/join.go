@@ -185,7 +185,7 @@ func (j *joining) inspectHost(ctx context.Context) (err error) {
 		return fmt.Errorf("%w; a host without a server joins with --witness", err)
 	}
 	s := j.server
-	if err := j.Server.checkManagers(ctx); err != nil {
+	if err := errors.Join(j.Server.checkManagers(ctx), s.checkPrograms()); err != nil {
 		return err
 	}
 	j.owner = s.Owner

@@ -3,12 +3,14 @@ package setup
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 	"github.com/pgproxy/pgproxy/internal/shellquote"
 )
@@ -84,6 +86,14 @@ func (s *Server) Running(ctx context.Context) bool {
 	}
 	_, err := s.Program(ctx, "pg_ctl", "status", "-D", s.DataDirectory)
 	return err == nil
+}
+
+// checkPrograms returns an error if a program is missing that the agent needs, possibly only in a failover.
+func (s *Server) checkPrograms() (err error) {
+	for _, lack := range (agent.Config{BinDirectory: s.BinDirectory}).Lacks() {
+		err = errors.Join(err, fmt.Errorf("%s lacks programs that a failover needs: %s", s.BinDirectory, lack.Text))
+	}
+	return err
 }
 
 // canWrite reports whether the user postgres can create files in a directory.
