@@ -69,6 +69,15 @@ func readSharedCopy(c *configs.Config) (newest *cluster.Shared, err error) {
 	return nil, fmt.Errorf("read the copy of the shared configuration: %w", err)
 }
 
+// SharedValues returns the values in this host's copy of the shared configuration, or nil if there is none.
+func SharedValues(c *configs.Config) (map[string]string, error) {
+	doc, err := readSharedCopy(c)
+	if doc == nil || err != nil {
+		return nil, err
+	}
+	return doc.Values, nil
+}
+
 // readSharedFile returns nil if the file does not exist.
 func readSharedFile(path string, owners []string) (*cluster.Shared, error) {
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/hbablock"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -84,6 +85,13 @@ func updatePlan(ctx context.Context, a *access) (Plan, error) {
 	clients, err := a.clientStep()
 	if err != nil {
 		return plan, err
+	}
+	shared, err := member.SharedValues(a.cfg)
+	if err != nil {
+		return plan, err
+	}
+	if shared[cluster.ClientRules] != "" {
+		clients.Details = append(clients.Details, "WARNING: the shared client_rules override these rules until you run pgproxy config unset client_rules")
 	}
 	keys, err := keysStep(a)
 	if err != nil {

@@ -23,7 +23,7 @@ const (
 	slotTimeout = 30 * time.Second
 )
 
-// withCluster calls do with the local member and its current view of the cluster.
+// withCluster calls do with the local member and its current view of the cluster, which lacks departure.failover.
 func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, departure) error) error {
 	local, err := pcp.NewClient(pcp.Target{Socket: l.cfg.PCP.UnixSocket})
 	if err != nil {
@@ -33,7 +33,7 @@ func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, departur
 	if len(l.cfg.Clusters) > 0 {
 		local = local.Cluster("main")
 	}
-	d := departure{member: l.cfg.Name, backend: ownBackend(l.cfg).Name, failover: l.cfg.Failover}
+	d := departure{member: l.cfg.Name, backend: ownBackend(l.cfg).Name}
 	if d.cluster, err = local.Watchdog(ctx); ignoreCutOff(err) == nil {
 		d.nodes, err = local.Nodes(ctx)
 	}
@@ -46,7 +46,10 @@ func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, departur
 // clusterStep returns a step that acts on the cluster as it is when the step runs.
 func (l *leaving) clusterStep(title string, do func(context.Context, *pcp.Client, departure) error) Step {
 	return Step{Title: title, Do: func(ctx context.Context) error {
-		return l.withCluster(ctx, func(local *pcp.Client, d departure) error {
+		return l.withCluster(ctx, func(local *pcp.Client, d departure) (err error) {
+			if d.failover, err = failoverInEffect(ConfigFile); err != nil {
+				return err
+			}
 			if err := d.refusal(); err != nil {
 				return err
 			}
@@ -84,6 +87,10 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 	}
 	plan := Plan{Heading: d.member + " will leave the cluster."}
 	if d.self() != nil {
+		var err error
+		if d.failover, err = failoverInEffect(ConfigFile); err != nil {
+			return plan, err
+		}
 		if err := d.refusal(); err != nil && !d.cluster.Quorum {
 			return plan, fmt.Errorf("%w\n%s", err, advice)
 		} else if err != nil {
