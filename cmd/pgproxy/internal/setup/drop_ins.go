@@ -26,17 +26,23 @@ ExecReload=/bin/sh -ec 'pg_lsclusters -h | while read -r version name port statu
 	`case $$status in online*) pg_ctlcluster --skip-systemctl-redirect "$$version" "$$name" reload ;; esac; done'
 `
 
-// writableDirectory returns the directory that the service must be allowed to write to, so that the agent can edit
-// hbaFile. It returns "" if ProtectSystem does not cover that file.
-func writableDirectory(hbaFile string) string {
-	dir := filepath.Dir(resolved(hbaFile))
-	switch {
-	case isWithin(dir, "/etc/postgresql"): // A major upgrade moves the file within this directory.
-		return "/etc/postgresql"
-	case isWithin(dir, "/etc") || isWithin(dir, "/usr"):
-		return dir
+// writableDirectories returns the directories that ProtectSystem covers, but that the service must write to. The agent
+// edits hbaFile unless that is "", and builds a new copy of the data directory next to the old one.
+func writableDirectories(dataDirectory, hbaFile string) (all []string) {
+	add := func(path string) {
+		dir := filepath.Dir(resolved(path))
+		if isWithin(dir, "/etc/postgresql") { // A major upgrade moves the file within this directory.
+			dir = "/etc/postgresql"
+		}
+		// Each entry becomes a mount point in the service, and a data directory that is one cannot be renamed.
+		if (isWithin(dir, "/etc") || isWithin(dir, "/usr")) && (len(all) == 0 || !isWithin(dir, all[0])) {
+			all = append(all, dir)
+		}
 	}
-	return ""
+	if add(dataDirectory); hbaFile != "" {
+		add(hbaFile)
+	}
+	return all
 }
 
 // noRestart keeps systemd from restarting a server that has crashed. PGDG's unit would otherwise start a replaced
@@ -60,10 +66,12 @@ func (s *Server) dropIns(hbaFile string) (all []dropIn) {
 			all = append(all, dropIn{member.NoRestartFile(unit), noRestart, "keep systemd from restarting " + unit})
 		}
 	}
-	if dir := writableDirectory(hbaFile); hbaFile != "" && dir != "" {
-		text := "# Written by pgproxy. The agent keeps the members' addresses in pg_hba.conf current.\n" +
-			"[Service]\nReadWritePaths=" + strconv.Quote("-"+strings.ReplaceAll(dir, "%", "%%")) + "\n"
-		all = append(all, dropIn{serviceDropIn, text, "let the service write to " + dir})
+	if dirs := writableDirectories(s.DataDirectory, hbaFile); len(dirs) > 0 {
+		text := "# Written by pgproxy. The agent edits pg_hba.conf, and rebuilds the data directory.\n[Service]\n"
+		for _, dir := range dirs {
+			text += "ReadWritePaths=" + strconv.Quote("-"+strings.ReplaceAll(dir, "%", "%%")) + "\n"
+		}
+		all = append(all, dropIn{serviceDropIn, text, "let the service write to " + strings.Join(dirs, " and ")})
 	}
 	if s.StartFile != "" {
 		all = append(all, dropIn{reloadDropIn, reloadAll, `keep "systemctl reload postgresql" working`})
