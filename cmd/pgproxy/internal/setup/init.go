@@ -112,6 +112,9 @@ func resumedPlan(ctx context.Context, host firstHost, server *Server, wanted *co
 
 // plan inspects a host that has no configuration file, and returns the steps up to writing that file.
 func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft) (Plan, error) {
+	if err := checkNotOnDRBD(server.DataDirectory); err != nil {
+		return Plan{}, err
+	}
 	if err := errors.Join(c.Server.checkManagers(ctx), server.checkPrograms(), checkNoMember(), host.checkFree(ctx, d.cfg), checkOwnPrimary(server)); err != nil {
 		return Plan{}, err
 	}
