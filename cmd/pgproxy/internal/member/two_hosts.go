@@ -2,6 +2,8 @@ package member
 
 import (
 	"context"
+	"fmt"
+	"os/exec"
 	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
@@ -33,7 +35,21 @@ func CheckTwoHosts(cfg *configs.Config) (warnings, notes []string) {
 			warnings = append(warnings, text)
 		}
 	}
+	if err := CheckFenceAgents(cfg); err != nil {
+		warnings = append(warnings, err.Error())
+	}
 	return warnings, notes
+}
+
+// CheckFenceAgents returns an error if this host lacks the program with which it would fence another host.
+func CheckFenceAgents(cfg *configs.Config) error {
+	for _, d := range fenceDevices(cfg) {
+		if _, err := exec.LookPath(d.Agent); err != nil && d.Member != cfg.Name {
+			return fmt.Errorf("watchdog.fence.devices: cannot run %s, so this host cannot fence %s; the usual agents are in the package "+
+				"fence-agents, or fence-agents-all on Red Hat's family", d.Agent, d.Member)
+		}
+	}
+	return nil
 }
 
 // checkFenceDevice asks the other host's device for the power status. A host often cannot reach its own device.

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -115,7 +116,8 @@ func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft
 	if err := checkNotOnDRBD(server.DataDirectory); err != nil {
 		return Plan{}, err
 	}
-	if err := errors.Join(c.Server.checkManagers(ctx), server.checkPrograms(), checkNoMember(), host.checkFree(ctx, d.cfg), checkOwnPrimary(server)); err != nil {
+	if err := errors.Join(c.Server.checkManagers(ctx), server.checkPrograms(), member.CheckFenceAgents(d.cfg),
+		checkNoMember(), host.checkFree(ctx, d.cfg), checkOwnPrimary(server)); err != nil {
 		return Plan{}, err
 	}
 	if err := c.ensureRunning(ctx, server); err != nil {

@@ -77,7 +77,7 @@ func (j *joining) prepareFiles(ctx context.Context, o *invite.Offer) error {
 	if len(own.Faults) > 0 {
 		return fmt.Errorf("the configuration for this host would be invalid: %s", own.Faults.Error())
 	}
-	return checkListeners(own.Config)
+	return errors.Join(checkListeners(own.Config), member.CheckFenceAgents(own.Config))
 }
 
 // withServerFiles replaces the paths of the other server's files in listen.tls with those of this host's server.
