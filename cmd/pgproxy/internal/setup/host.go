@@ -65,7 +65,7 @@ func ServiceOwner(ctx context.Context) (Owner, error) {
 		gid, gidErr := strconv.Atoi(fields[3])
 		return Owner{uid, gid}, errors.Join(uidErr, gidErr)
 	}
-	return Owner{}, errors.New("the user postgres does not exist; install PostgreSQL first")
+	return Owner{}, errors.New("the user postgres does not exist; install PostgreSQL first, or see installation.md if it runs as another user")
 }
 
 // Command returns a command that runs as this user, with untranslated messages. It is killed when this process
