@@ -96,7 +96,16 @@ func (s *Server) findSocket(ctx context.Context) {
 	}
 	first, _, _ := strings.Cut(directories, ",")
 	number, _ := strconv.Atoi(strings.TrimSpace(port))
-	s.Port, s.SocketDirectory = cmp.Or(number, 5432), cmp.Or(strings.TrimSpace(first), "/var/run/postgresql")
+	s.Port, s.SocketDirectory = cmp.Or(number, 5432), cmp.Or(strings.TrimSpace(first), defaultSocketDirectory("/"))
+}
+
+// defaultSocketDirectory returns the directory that PostgreSQL's packages create below root. Without it, it returns the
+// default of a build from source.
+func defaultSocketDirectory(root string) string {
+	if exists(filepath.Join(root, "var/run/postgresql")) {
+		return "/var/run/postgresql"
+	}
+	return "/tmp"
 }
 
 // choose returns the one server below root that matches the flags. pgdata is like unitDataDirectory.

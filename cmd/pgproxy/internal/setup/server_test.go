@@ -20,3 +20,15 @@ func TestCheckPrograms(t *testing.T) {
 	install("pg_waldump")
 	wantError(t, "with all programs", s.checkPrograms(), "")
 }
+
+func TestDefaultSocketDirectory(t *testing.T) {
+	root := t.TempDir()
+	for _, want := range []string{"/tmp", "/var/run/postgresql"} {
+		if err := os.MkdirAll(filepath.Join(root, want), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if got := defaultSocketDirectory(root); got != want {
+			t.Errorf("defaultSocketDirectory = %q, want %q", got, want)
+		}
+	}
+}
