@@ -105,7 +105,7 @@ func RunPartial(ctx context.Context, cluster *rig.Cluster, c partial.Case, quiet
 	r.logWriter(gaps)
 	errs = append(errs, partial.Reported(gaps, r.mu.statuses), oneServerEach(allRows(r.writers)), r.Panicked())
 	if res.Healthy {
-		rows := Chaos{Log: log, Asynchronous: !c.Synchronous, lost: map[rowKey]bool{}}
+		rows := Chaos{Log: log, Asynchronous: c.MayLoseRows(), lost: map[rowKey]bool{}}
 		errs = append(errs, r.checkHistory(ctx, gaps), rows.keepsRows(ctx, r.Run, r.writers))
 	} else {
 		errs = append(errs, fmt.Errorf("recovery: %w", err))

@@ -12,6 +12,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
@@ -48,6 +51,8 @@ func (r *partialRound) inject(ctx context.Context, f partial.Fault) (repair, err
 		return r.blockLink(ctx, f)
 	case partial.Directory:
 		return r.breakDisk(ctx, h, f)
+	case partial.SharedMemory:
+		return deleteSharedMemory(ctx, h)
 	case partial.KindUnknown:
 	}
 	panic("BUG: a fault has no kind")
@@ -170,6 +175,29 @@ func (r *partialRound) useDisk(ctx context.Context, f partial.Fault) {
 			_, _ = r.Leader.PCP(ctx, "failover", "on")
 		}
 	}
+}
+
+// deleteSharedMemory deletes the server's dynamic shared memory segments, as systemd-logind does with RemoveIPC=yes.
+// The same session terminates the application's sessions, because the pools would hide the fault from the writer.
+func deleteSharedMemory(ctx context.Context, h *rig.Host) (repair, error) {
+	refuses := func(err error) bool {
+		pg, ok := errors.AsType[*pgconn.PgError](err)
+		return ok && pgerrcode.IsSystemError(pg.Code)
+	}
+	undo := func(ctx context.Context) error {
+		if refuses(h.Exec(ctx, "SELECT")) { // only a restart creates the segments again
+			return h.KillServer()
+		}
+		return nil
+	}
+	if err := h.Exec(ctx, "COPY (SELECT WHERE false) TO PROGRAM 'rm pg_dynshmem/mmap.*';"+
+		"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '"+pgserver.AppUser+"'"); err != nil {
+		return undo, err
+	}
+	if err := h.Exec(ctx, "SELECT"); !refuses(err) {
+		return undo, fmt.Errorf("a login has returned %q, want an error of class 58", fmt.Sprint(err))
+	}
+	return undo, nil
 }
 
 // setWrongSecret restarts a member with a secret that differs from that of the other members. stayedOut

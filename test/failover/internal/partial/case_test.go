@@ -33,6 +33,8 @@ func TestFaultsAreTheWholeProduct(t *testing.T) {
 		Process:    7 + 2 + 2*6,     // the primary's processes, its walsenders, and the standbys' processes
 		Link:       (6*2 + 3*2) * 2, // two ports per ordered pair of hosts, two client links per host, two directions
 		Directory:  3 * 3 * 3,
+
+		SharedMemory: 1,
 	}
 	if !reflect.DeepEqual(count, want) {
 		t.Errorf("faults by kind: %v, want %v", count, want)
@@ -86,6 +88,7 @@ func TestParse(t *testing.T) {
 		"primary-walreceiver-stopped":                           0,
 		"primary-pg_wal-full+primary-pg_wal-stalled":            0,
 		"standby-replication-wrong+standby-walreceiver-stopped": 0,
+		"primary-dynshmem-deleted+*":                            0,
 		"primary-pg_wal-full/vip=client":                        0,
 		"*+*+*":                                                 0,
 		"sync":                                                  0,

@@ -72,6 +72,12 @@ func (c Case) Demand() Demand {
 	return Demand{Within: ResumeWithin}
 }
 
+// MayLoseRows reports whether acknowledged rows may be lost. A primary that refuses logins still sends its WAL, so
+// a switchover replaces it without loss.
+func (c Case) MayLoseRows() bool {
+	return !c.Synchronous && !slices.ContainsFunc(c.Faults, func(f Fault) bool { return f.Kind == SharedMemory })
+}
+
 // survivable reports whether the faults leave intact a majority of the members and one up-to-date server that
 // they can reach. A broken link rules out only the groups that need it, so the member at either end may still
 // be part of the majority.

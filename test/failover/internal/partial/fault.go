@@ -30,6 +30,7 @@ const (
 	Process
 	Link
 	Directory
+	SharedMemory // the server refuses every login with a system error, and its sessions keep working
 )
 
 // These are the values of Fault.Part that the checks or the injection code refer to.
@@ -117,6 +118,7 @@ func Faults() []Fault {
 			}
 		}
 	}
+	add(SharedMemory, Primary, "", []string{"dynshmem"}, []string{"deleted"})
 	slices.SortStableFunc(all, func(a, b Fault) int { return a.rank() - b.rank() })
 	return all
 }
@@ -131,8 +133,12 @@ func (f Fault) rank() int {
 	return 2 * int(f.Kind)
 }
 
-// compatible reports whether two faults can exist at the same time.
+// compatible reports whether two faults form a pair.
 func compatible(a, b Fault) bool {
+	// A primary that refuses logins is replaced only if its agent and all members confirm that (S4).
+	if a.Kind == SharedMemory || b.Kind == SharedMemory {
+		return false
+	}
 	samePart := a.Kind == b.Kind && a.Host == b.Host && a.Peer == b.Peer && a.Part == b.Part
 	// A standby that cannot log in has no walreceiver and no walsender to stop.
 	removes := func(a, b Fault) bool { return a.Part == Replication && b.Kind == Process && b.stopsStream(a.Host) }
