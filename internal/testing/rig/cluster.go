@@ -66,6 +66,7 @@ type Options struct {
 	Watchdog string            // additional lines of the watchdog section, such as "lease: 5s\n"
 	LogLevel string            // log.level; default info
 	Drain    string            // listen.drain; default 1s
+	Env      []string          // additional environment variables for all servers and members
 	Disk     int64             // size in bytes of each host's own disk; with 0, hosts use this machine's disk
 
 	// Watched installs the event trigger in the application database.

@@ -137,6 +137,7 @@ func (h *Host) startMember() error {
 	cmd := exec.Command(h.c.binary(), "run", "-c", h.Config)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, "/"
 	cmd.Env = append([]string{"PATH=/usr/bin:/bin", "GOTRACEBACK=all", build.RaceOptions, ClockVariable + "=" + h.clockFile()}, h.Env...)
+	cmd.Env = append(cmd.Env, h.c.o.Env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Credential:  h.c.bin.Credential(),
 		AmbientCaps: []uintptr{unix.CAP_NET_ADMIN, unix.CAP_NET_RAW},

@@ -168,7 +168,8 @@ func (h *Host) ServerLog() string { return filepath.Join(h.dir, "postgresql.log"
 // StartServer starts the server with pg_ctl and waits until it accepts connections.
 func (h *Host) StartServer(ctx context.Context) error {
 	cmd := h.c.bin.Command(ctx, "pg_ctl", "start", "-w", "-D", h.serverConfDir(), "-l", h.ServerLog())
-	cmd.Env, cmd.SysProcAttr.Pdeathsig = append(cmd.Env, h.ServerEnv...), 0
+	cmd.Env = slices.Concat(cmd.Env, h.c.o.Env, h.ServerEnv)
+	cmd.SysProcAttr.Pdeathsig = 0
 	if err := h.runIn(cmd); err != nil {
 		return fmt.Errorf("start server of %s: %w\n%s", h.Name, err, tail(h.ServerLog(), 20))
 	}
