@@ -55,8 +55,9 @@ type slotKeeper struct {
 	slotlessReceivers []string
 	lastStandbyAt     time.Time
 
-	lastFree uint64 // free bytes on the disk of pg_wal at the previous update
-	space    atomic.Pointer[slotSpace]
+	lastFree   uint64 // free bytes on the disk of pg_wal at the previous update
+	lastFreeAt time.Time
+	space      atomic.Pointer[slotSpace]
 }
 
 // update applies the changes that plan.NextSlots returns to the local server. It uses the persistent

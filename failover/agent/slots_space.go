@@ -26,8 +26,10 @@ func (k *slotKeeper) readSpace(ctx context.Context, v *plan.SlotView, segment, m
 		k.a.log.Warn("cannot keep the replication slots from filling the disk", "err", err)
 		return
 	}
-	v.Space = plan.Space{Free: free, Total: total, Consumed: max(k.lastFree, free) - free, Segment: segment, MaxWAL: maxWAL}
-	k.lastFree = free
+	// The previous update may be long ago, for example if the server was stopped.
+	intervals := uint64(max(1, time.Since(k.lastFreeAt)/housekeepingInterval))
+	v.Space = plan.Space{Free: free, Total: total, Consumed: (max(k.lastFree, free) - free) / intervals, Segment: segment, MaxWAL: maxWAL}
+	k.lastFree, k.lastFreeAt = free, time.Now()
 	if !slices.ContainsFunc(plan.NextSlots(*v), func(c plan.SlotChange) bool { return c.ForSpace }) && len(v.HoldersToRelease()) == 0 {
 		return // the reports would change nothing
 	}

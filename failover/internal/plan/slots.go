@@ -182,8 +182,8 @@ const spareSlots = 1
 //     disk.
 //  2. A mirror is dropped when the primary's slot is dropped. It stays if the current primary never had the
 //     slot, or if the receiver streams from this standby.
-//  3. After a promotion, failover.slot_keep applies to a mirror until a receiver uses it, because the
-//     receiver may have stayed with another server.
+//  3. After a promotion, those limits apply to a mirror until a receiver uses it, because the receiver may have
+//     stayed with another server.
 //  4. A slot that was created or used on this server as the primary, or was created by hand on a standby, is
 //     left alone. Its owner is responsible for the WAL that it retains.
 func nextExternalSlots(v SlotView) []SlotChange {
@@ -197,6 +197,8 @@ func nextExternalSlots(v SlotView) []SlotChange {
 		case s.Active, !IsExternalSlot(s.Name), !copied:
 		case !v.Standby && seen < v.Timeline && v.tooLarge(s), v.Standby && there && s.Lost:
 			all = append(all, SlotChange{Drop: s.Name}, SlotChange{Create: s.Name})
+		case !v.Standby && seen < v.Timeline && v.fillsDisk(s, v.Redo, true):
+			all = append(all, append(forSpace(SlotChange{Drop: s.Name}), SlotChange{Create: s.Name})...)
 		case v.Standby && v.PrimarySlots != nil && !there && seen == v.State.Timeline:
 			all = append(all, SlotChange{Drop: s.Name})
 		case v.Standby && seen != 0 && restart < v.KeepFrom && v.fillsDisk(s, v.KeepFrom, true):

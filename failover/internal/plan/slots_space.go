@@ -10,7 +10,7 @@ import (
 // Space describes the disk that holds pg_wal. All values are in bytes. The zero value means that it is unknown.
 type Space struct {
 	Free, Total uint64
-	Consumed    uint64 // decrease of Free since the previous check
+	Consumed    uint64 // decrease of Free in the interval between two checks
 	Segment     uint64 // wal_segment_size
 	MaxWAL      uint64 // max_wal_size
 }
@@ -23,13 +23,21 @@ func (s Space) reserve(retained uint64, needed bool) uint64 {
 	if needed || retained < s.Free/4 {
 		return 2*s.Segment + 2*s.Consumed
 	}
-	return 4*s.Segment + max(3*s.Consumed, min(s.MaxWAL, s.Total/4), retained/4)
+	return 4*s.Segment + max(3*s.Consumed, s.cycle(), retained/4)
 }
 
+// cycle returns the WAL of one checkpoint cycle.
+func (s Space) cycle() uint64 { return min(s.MaxWAL, s.Total/4) }
+
 // fillsDisk reports whether the disk is running out of space, and would gain some if the slot s moved to the position
-// to.
+// to. A slot that is needed must hold a checkpoint cycle. Otherwise other files are filling the disk, and the standby
+// would be cut off just before the failover that needs it.
 func (v SlotView) fillsDisk(s Slot, to cluster.LSN, needed bool) bool {
-	frees := s.Restart > 0 && to >= s.Restart+cluster.LSN(v.Space.Segment)
+	least := v.Space.Segment
+	if needed {
+		least = max(least, v.Space.cycle())
+	}
+	frees := s.Restart > 0 && to >= s.Restart+cluster.LSN(least)
 	return v.Space.Total > 0 && frees && v.Space.Free < v.Space.reserve(s.RetainedBytes, needed)
 }
 

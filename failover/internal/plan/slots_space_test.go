@@ -36,6 +36,11 @@ func TestSlotsNeverFillTheDisk(t *testing.T) {
 		"a rewind runs":            {40 * mb, func(v *SlotView) { v.Returning = []string{"h3"} }, ""},
 		"the standby lags":         {40 * mb, status(cluster.StatusUp), ""},
 
+		"other files fill the disk": {mb, func(v *SlotView) { status(cluster.StatusUp)(v); v.Slots[1].Restart = v.Redo - 100*mb }, ""},
+		"an unused mirror after a promotion": {mb, func(v *SlotView) {
+			v.Slots = append(v.Slots, Slot{Name: "backup", Restart: gb, RetainedBytes: 2 * gb})
+			v.Slots[1].Restart, v.Timeline, v.Mirrored = v.Redo, 2, MirroredSlots{"backup": 1}
+		}, "drop backup for space, create backup"},
 		"another tool's slot": {mb, func(v *SlotView) {
 			v.Slots = append(v.Slots, Slot{Name: "backup", Restart: gb, RetainedBytes: 2 * gb})
 			v.Slots[1].Restart = v.Redo
