@@ -38,7 +38,7 @@ type candidate struct {
 //     lostStandbyAhead), because PostgreSQL may have made it synchronous before that was recorded.
 //     A standby that has lost flushed WAL does not count (see withoutRestored).
 //  3. The standby with the most WAL wins. Ties go to the target of a switchover, then to a standby that is
-//     reachable and can write, then to the one whose host matches the databases (see also beginMatchingCatchUp),
+//     reachable and can write, then to the one whose host matches the databases (see also decide_matching.go),
 //     then to the one with less WAL to replay, then to the one with more copies of logical slots, then to the
 //     higher failover_priority, and then to the first in the list of backends.
 //  4. If the winner has failover_priority 0, the best of the other standbys is chosen, and has to fetch any
@@ -95,7 +95,8 @@ func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, *caus
 // compareCandidates orders the better candidate above the worse one.
 func compareCandidates(a, b candidate) int {
 	return cmp.Or(cmp.Compare(a.timeline, b.timeline), cmp.Compare(a.end, b.end), prefer(a.target, b.target), prefer(!a.unfit, !b.unfit),
-		cmp.Compare(b.mismatches, a.mismatches), cmp.Compare(b.replayBacklog, a.replayBacklog), cmp.Compare(a.copies, b.copies), cmp.Compare(a.preference.Priority(), b.preference.Priority()), cmp.Compare(b.order, a.order))
+		prefer(!a.replaysLong(), !b.replaysLong()), cmp.Compare(b.mismatches, a.mismatches), cmp.Compare(b.replayBacklog, a.replayBacklog),
+		cmp.Compare(a.copies, b.copies), cmp.Compare(a.preference.Priority(), b.preference.Priority()), cmp.Compare(b.order, a.order))
 }
 
 // prefer orders true above false.

@@ -10,6 +10,10 @@ import (
 // matchWait is how long a standby whose host matches the databases may fetch WAL from a standby whose host does not.
 const matchWait = 10 * time.Second
 
+// replaysLong reports whether a standby has 512 MB of WAL to replay. Its promotion could then take longer than
+// matchWait, so a matching host gives it no advantage.
+func (c candidate) replaysLong() bool { return c.replayBacklog >= 512<<20/maxLag }
+
 // beginMatchingCatchUp has a standby fetch the WAL of best, if its host matches the databases better (S5). It reports
 // whether it has done so. The standby then wins the next comparison, because it has as much WAL. If it does not get
 // there within matchWait, best is promoted, so no commit is given up.
@@ -18,7 +22,8 @@ func (p *pass) beginMatchingCatchUp(best *candidate, reported []candidate, o *cl
 		return false
 	}
 	better := slices.DeleteFunc(promotable(reported, o.Old), func(c candidate) bool {
-		return c.mismatches >= best.mismatches || c.unfit || c.rebuilding || p.lostFlushedWAL(c) || !p.state.Continues(c.timeline, c.end, c.history)
+		return c.mismatches >= best.mismatches || c.unfit || c.rebuilding || c.replaysLong() ||
+			p.lostFlushedWAL(c) || !p.state.Continues(c.timeline, c.end, c.history)
 	})
 	if len(better) == 0 {
 		return false
