@@ -38,6 +38,7 @@ type extensionChecker struct {
 	a       *Agent
 	missing atomic.Pointer[[]string]           // value of cluster.Local.MissingExtensions; nil until the first check
 	unmet   atomic.Pointer[[]cluster.HostNeed] // value of cluster.Local.Unmet; nil until the first check
+	checked atomic.Bool                        // value of cluster.Local.HostChecked
 
 	mu struct {
 		sync.Mutex
@@ -119,10 +120,15 @@ func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.
 	c.mu.databases, c.mu.postmaster = databases, postmaster
 	c.mu.Unlock()
 	unmet := slices.DeleteFunc(c.needs(), func(n cluster.HostNeed) bool { return !n.Unmet() })
+	// Collations come first, so that files that no host has cannot displace them.
+	slices.SortStableFunc(unmet, func(x, y cluster.HostNeed) int { return min(len(x.File), 1) - min(len(y.File), 1) })
 	c.unmet.Store(new(unmet[:min(len(unmet), maxUnmet)]))
 	if all, err = findExtensionFiles(ctx, conn, libraries); err == nil {
 		missing := cluster.MissingExtensions(all)
 		c.missing.Store(&missing)
+		if !slices.ContainsFunc(slices.Collect(maps.Values(databases)), func(d databaseExtensions) bool { return d.at.IsZero() }) {
+			c.checked.Store(true)
+		}
 	}
 	return all, unchecked, err
 }

@@ -33,7 +33,13 @@ func TestHostNeeds(t *testing.T) {
 	}
 	refresh := func() string { return (*a.extensions.unmet.Load())[0].RefreshSQL() }
 
+	if _, _, err := a.extensions.check(t.Context(), a.server.Conn, 0, 1); err != nil || a.extensions.checked.Load() {
+		t.Fatalf("after one of several databases, checked is %t, %v; want false", a.extensions.checked.Load(), err)
+	}
 	expect("postgres", "CREATE DATABASE own TEMPLATE template0 ENCODING UTF8")
+	if !a.extensions.checked.Load() {
+		t.Fatal("after all databases, checked is false, want true")
+	}
 	expect("own", `CREATE COLLATION "My order" (provider = icu, locale = 'de'); UPDATE pg_collation SET collversion = '1.0' WHERE collprovider = 'i';
 		CREATE TABLE plain (name text COLLATE "C" PRIMARY KEY)`)
 	expect("own", `CREATE INDEX ON plain (lower(name COLLATE "My order"))`, `the collation public."My order" of database own: instead of 1.0`)

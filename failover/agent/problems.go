@@ -90,6 +90,7 @@ func (f *problemFinder) report(l *cluster.Local) {
 			l.MoreSettings = settings.more.With(rules.digests)
 		}
 	}
+	l.HostChecked = f.a.extensions.checked.Load() // before the lists, which are stored first
 	if missing := f.a.extensions.missing.Load(); missing != nil {
 		l.MissingExtensions = *missing
 	}

@@ -25,7 +25,8 @@ func TestDifferences(t *testing.T) {
 	}{
 		"healthy": {func(*cluster.State, *cluster.Report, *cluster.Report, *cluster.Report) {}, nil},
 		"the hosts of the standbys differ": {
-			func(s *cluster.State, _, h2, h3 *cluster.Report) {
+			func(s *cluster.State, h1, h2, h3 *cluster.Report) {
+				h1.Local.HostChecked = true
 				h2.Local.Unmet, h3.Local.Unmet = []cluster.HostNeed{changed}, []cluster.HostNeed{file}
 				s.Backends[2].Preference.Rank = -cluster.DefaultPriority
 			},
@@ -35,6 +36,17 @@ func TestDifferences(t *testing.T) {
 			func(_ *cluster.State, h1, h2, h3 *cluster.Report) {
 				all := []cluster.HostNeed{file}
 				h1.Local.Unmet, h2.Local.Unmet, h3.Local.Unmet = all, all, all
+				h1.Local.HostChecked, h2.Local.HostChecked, h3.Local.HostChecked = true, true, true
+			}, nil,
+		},
+		"only a standby has been checked": {
+			func(_ *cluster.State, _, h2, _ *cluster.Report) {
+				h2.Local.Unmet, h2.Local.HostChecked = []cluster.HostNeed{changed}, true
+			}, nil,
+		},
+		"only the primary has been checked": {
+			func(_ *cluster.State, h1, _, _ *cluster.Report) {
+				h1.Local.Unmet, h1.Local.HostChecked = []cluster.HostNeed{file}, true
 			}, nil,
 		},
 		"all hosts have other collation versions": {
@@ -48,7 +60,8 @@ func TestDifferences(t *testing.T) {
 				`in database shop run REINDEX DATABASE "shop" and then ALTER DATABASE "shop" REFRESH COLLATION VERSION; ALTER COLLATION public.de REFRESH VERSION`)},
 		},
 		"only the primary lacks files": {
-			func(_ *cluster.State, h1, _, _ *cluster.Report) {
+			func(_ *cluster.State, h1, h2, _ *cluster.Report) {
+				h2.Local.HostChecked = true
 				h1.Local.Unmet, h1.Local.MissingExtensions = []cluster.HostNeed{file}, []string{"vector"}
 			},
 			[]string{finding("h1 note=false", "primary_lacks", "the extension vector, the file german.stop of database shop")},

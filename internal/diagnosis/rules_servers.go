@@ -184,7 +184,7 @@ func extensionsMissing(s *Snapshot) (all []Finding) {
 func hostsDiffer(s *Snapshot) (all []Finding) {
 	s.eachStandbyReport(func(b *cluster.Backend, l, primary *cluster.Local) {
 		own := slices.DeleteFunc(slices.Clone(l.Unmet), func(n cluster.HostNeed) bool { return slices.Contains(primary.Unmet, n) })
-		if len(own) > 0 {
+		if len(own) > 0 && primary.HostChecked {
 			f := found(Finding{Kind: "host_differs", Backend: b.Name, Since: b.Since}, describeNeeds(own))
 			f.Note = b.Preference.Priority() == 0
 			all = append(all, f)
@@ -221,6 +221,9 @@ func primaryNeeds(s *Snapshot) (all []Finding) {
 	// Report only what a standby has. The rest is left over in the catalog, like an extension that nothing uses.
 	var lacked []string
 	s.eachStandbyReport(func(_ *cluster.Backend, l, primary *cluster.Local) {
+		if !l.HostChecked {
+			return
+		}
 		for _, n := range missing {
 			if !slices.Contains(l.Unmet, n) {
 				lacked = append(lacked, n.Name())

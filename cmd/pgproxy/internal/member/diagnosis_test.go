@@ -98,8 +98,10 @@ var provoke = map[string]func(*situation){
 	"collation_changed": func(s *situation) {
 		s.h1.Local.Unmet = []cluster.HostNeed{{Database: mark, Recorded: "2.28", Actual: "2.36"}}
 	},
-	"primary_lacks":     func(s *situation) { s.h1.Local.MissingExtensions = []string{mark} },
-	"host_differs":      func(s *situation) { s.h2.Local.Unmet = []cluster.HostNeed{{Database: mark, Missing: true}} },
+	"primary_lacks": func(s *situation) { s.h1.Local.MissingExtensions, s.h2.Local.HostChecked = []string{mark}, true },
+	"host_differs": func(s *situation) {
+		s.h2.Local.Unmet, s.h1.Local.HostChecked = []cluster.HostNeed{{Database: mark, Missing: true}}, true
+	},
 	"extension_missing": func(s *situation) { s.h2.Local.MissingExtensions = []string{mark} },
 	"no_wal_positions":  func(s *situation) { s.probe.NoPositions = mark },
 }
