@@ -82,3 +82,20 @@ func TestHostNeeds(t *testing.T) {
 	}
 	expect("postgres", "UPDATE pg_database SET datcollate = 'xx_XX.UTF-8' WHERE datname = 'own'", "the default collation of database own: missing")
 }
+
+// TestOwnerProvokesNoSystemError checks the login whose system error leads to a switchover (S4).
+func TestOwnerProvokesNoSystemError(t *testing.T) {
+	h := newWorld(t, pgtest.Options{}, "none").hosts["h1"]
+	a := assemble(h.cfg, Deps{}, t.TempDir())
+	for _, tt := range []struct{ setting, want string }{
+		{"local_preload_libraries", "00000"},
+		{"session_preload_libraries", "58P01"}, // only a superuser can set it
+	} {
+		if err := h.server.Exec(t.Context(), "template1", "ALTER DATABASE postgres SET "+tt.setting+" = nosuch"); err != nil {
+			t.Fatal(err)
+		}
+		if got := a.tryLogin(t.Context()); got != tt.want {
+			t.Errorf("with a missing library in %s, the SQLSTATE is %q, want %q", tt.setting, got, tt.want)
+		}
+	}
+}

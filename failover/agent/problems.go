@@ -205,15 +205,25 @@ func (f *problemFinder) testLogin(ctx context.Context, state *cluster.State) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, f.a.cfg.Timeout)
 	defer cancel()
-	code := ""
-	conn, err := f.a.server.Connect(ctx)
-	if pg, refused := query.PgError(err); refused {
-		code = pg.Code
-	} else if err == nil {
-		query.Close(conn)
-		code = pgerrcode.SuccessfulCompletion
+	f.newLogin.Store(new(f.a.tryLogin(ctx)))
+}
+
+// tryLogin returns the SQLSTATE of a new login to the local server, or "" if there is no response.
+func (a *Agent) tryLogin(ctx context.Context) string {
+	cfg, err := a.server.ConnConfig()
+	if err != nil {
+		return ""
 	}
-	f.newLogin.Store(&code)
+	// The owner of a database could otherwise provoke a system error, by naming a missing library.
+	cfg.RuntimeParams["local_preload_libraries"] = ""
+	conn, err := a.server.LogIn(ctx, a.deps.Backend, cfg)
+	if pg, refused := query.PgError(err); refused {
+		return pg.Code
+	} else if err != nil {
+		return ""
+	}
+	query.Close(query.Session{PgConn: conn})
+	return pgerrcode.SuccessfulCompletion
 }
 
 // updateSettings reads the settings that the members compare.
