@@ -28,6 +28,9 @@ const forgetAfter = 24 * time.Hour
 // count, so a certificate that is merely listed in a file of CAs never causes a Fault. The zero value is ready to
 // use, and is safe for concurrent use.
 type Watch struct {
+	// Lasting keeps a Fault although no further handshake is recorded.
+	Lasting bool
+
 	mu struct {
 		sync.Mutex
 		faults map[string]Fault // by peer
@@ -74,7 +77,7 @@ func (w *Watch) Reset() {
 func (w *Watch) Faults() []Fault {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	maps.DeleteFunc(w.mu.faults, func(_ string, f Fault) bool { return time.Since(f.seen) >= forgetAfter })
+	maps.DeleteFunc(w.mu.faults, func(_ string, f Fault) bool { return !w.Lasting && time.Since(f.seen) >= forgetAfter })
 	return slices.SortedFunc(maps.Values(w.mu.faults), func(a, b Fault) int { return cmp.Compare(a.Peer, b.Peer) })
 }
 

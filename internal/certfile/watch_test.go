@@ -89,7 +89,11 @@ func TestWatch(t *testing.T) {
 				t.Errorf("%s: the fault is %q, want %q", tt.name, got, tt.want)
 			}
 		}
-		if <-time.After(forgetAfter); len(w.Faults()) != 0 {
+		w.Lasting = true
+		if <-time.After(forgetAfter); len(w.Faults()) != 1 {
+			t.Errorf("the lasting faults are %v, want one", w.Faults())
+		}
+		if w.Lasting = false; len(w.Faults()) != 0 {
 			t.Errorf("a day after the last handshake, the faults are %v, want none", w.Faults())
 		}
 	})

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
@@ -172,7 +173,7 @@ func (a *Admitter) Wait() { a.starting.Wait() }
 
 // logFailure logs why a connection was closed before its session began.
 func (a *Admitter) logFailure(c *Client, err error) {
-	if errors.Is(err, errSilent) {
+	if errors.Is(err, errSilent) && !certfile.Rejected(err) {
 		a.deps.Log.Debug("client connection closed before the login was complete", "client", c.Addr(), "error", err)
 		return
 	}

@@ -107,5 +107,6 @@ func (t *clientTLS) load() (*certificate, error) {
 		}
 		config.ClientAuth = tls.VerifyClientCertIfGiven
 	}
-	return &certificate{config: config, binding: auth.EndpointBinding(cert.Leaf)}, nil
+	// The fault of a CA must outlast its expiry, after which no handshake with it succeeds.
+	return &certificate{config: config, binding: auth.EndpointBinding(cert.Leaf), clientCAs: certfile.Watch{Lasting: true}}, nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
 )
@@ -111,6 +112,16 @@ func (s *serverTLS) config(address, host string, watch *certfile.Watch) (*tls.Co
 			chains, err := verifyServer(state.PeerCertificates, t.roots, host)
 			watch.Note(address, chains, err)
 			return err
+		}
+	} else {
+		// Direct clients may verify the certificate. One that has already expired evidently has no such clients.
+		config.VerifyConnection = func(state tls.ConnectionState) error {
+			if certs := state.PeerCertificates; len(certs) > 0 && time.Now().Before(certs[0].NotAfter) {
+				watch.Note(address, [][]*x509.Certificate{certs[:1]}, nil)
+			} else {
+				watch.Forget(address)
+			}
+			return nil
 		}
 	}
 	return config, nil

@@ -15,7 +15,7 @@ func (c *Connector) CheckCertificates(ctx context.Context, addresses []string) [
 	var all sync.WaitGroup
 	for _, f := range c.certificates.Faults() {
 		r := c.route(f.Peer, nil)
-		if r.tls.mode == SSLDisable || r.tls.cfg.CAFile == "" || !slices.Contains(addresses, f.Peer) {
+		if r.tls.mode == SSLDisable || r.tls.cfg.CAFile == "" && f.Rejected || !slices.Contains(addresses, f.Peer) {
 			c.certificates.Forget(f.Peer)
 			continue
 		}

@@ -52,14 +52,17 @@ func TestCheckCertificates(t *testing.T) {
 	}
 	renew(10 * time.Minute)
 	must(t, connect(trusting))
-	expect("without verification", trusting, "", server.Address)
+	expect("without verification", trusting, "is valid only until", server.Address)
 	must(t, connect(verifying))
 	expect("before the renewal", verifying, "is valid only until", server.Address)
 	must(t, connect(verifying))
 	renew(24 * time.Hour)
 	expect("after the renewal", verifying, "", server.Address)
+	expect("after the renewal, without verification", trusting, "", server.Address)
 
 	renew(-time.Minute)
+	must(t, connect(trusting))
+	expect("after the expiry, without verification", trusting, "", server.Address)
 	if err := connect(verifying); !certfile.Rejected(err) || !verifying.Unverified() {
 		t.Errorf("with an expired certificate, the error is %v and Unverified = %t, want a failed verification", err, verifying.Unverified())
 	}

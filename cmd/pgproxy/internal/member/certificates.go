@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/health"
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -58,7 +59,11 @@ func (s *stack) checkCertificates(ctx context.Context) (all []cluster.Certificat
 		})
 	}
 	const reload = "install a valid certificate and reload PostgreSQL (SELECT pg_reload_conf()), or update the CA in "
-	targets := s.targets(s.running.Load())
+	state := s.watchdog.State()
+	targets := slices.DeleteFunc(s.targets(s.running.Load()), func(t health.Target) bool {
+		b := state.Backend(t.Name)
+		return b != nil && b.Status == cluster.StatusDetached
+	})
 	var addresses []string
 	for _, t := range targets {
 		addresses = append(addresses, t.Address)
