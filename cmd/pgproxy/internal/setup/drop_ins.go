@@ -58,13 +58,16 @@ type dropIn struct{ path, text, purpose string }
 
 func (d dropIn) installed() bool { return readText(d.path) == d.text }
 
+// units returns the systemd units that could start the server. It may be running in a unit of the operator's.
+func (s *Server) units() []string {
+	all := slices.Compact([]string{s.Unit, member.ServerUnit("/", s.DataDirectory)})
+	return slices.DeleteFunc(all, func(unit string) bool { return unit == "" })
+}
+
 // dropIns returns the files that HandOver writes.
 func (s *Server) dropIns(hbaFile string) (all []dropIn) {
-	// The server may be running in a unit of the operator's.
-	for _, unit := range slices.Compact([]string{s.Unit, member.ServerUnit("/", s.DataDirectory)}) {
-		if unit != "" {
-			all = append(all, dropIn{member.NoRestartFile(unit), noRestart, "keep systemd from restarting " + unit})
-		}
+	for _, unit := range s.units() {
+		all = append(all, dropIn{member.NoRestartFile(unit), noRestart, "keep systemd from restarting " + unit})
 	}
 	if dirs := writableDirectories(s.DataDirectory, hbaFile); len(dirs) > 0 {
 		text := "# Written by pgproxy. The agent edits pg_hba.conf, and rebuilds the data directory.\n[Service]\n"

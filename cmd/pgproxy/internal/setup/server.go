@@ -145,20 +145,24 @@ var autoStart = regexp.MustCompile(`(?m)^[ \t]*auto\b`)
 // would otherwise accept writes until pgproxy stops it.
 func (s *Server) DisableAtBoot() Step {
 	step := Step{Title: "Let pgproxy, not the operating system, start PostgreSQL at boot"}
-	switch {
-	case s.StartFile != "":
+	units := s.units()
+	if s.StartFile != "" {
 		step.Details = []string{"set " + s.StartFile + " to manual"}
-	case s.Unit != "":
-		step.Details = []string{"systemctl disable " + s.Unit}
-	default:
+	}
+	for _, unit := range units {
+		if s.StartFile == "" || unit != s.Unit {
+			step.Details = append(step.Details, "systemctl disable "+unit)
+		}
+	}
+	if len(step.Details) == 0 {
 		step.Details = []string{"no known systemd unit starts this server; if one of yours does, disable it and set Restart=no yourself"}
 	}
 	step.Do = func(ctx context.Context) (err error) {
 		if s.StartFile != "" {
 			err = s.setManualStart()
 		}
-		if err == nil && s.Unit != "" {
-			_, err = Systemctl(ctx, "disable", s.Unit) // It also makes systemd read start.conf again.
+		if err == nil && len(units) > 0 {
+			_, err = Systemctl(ctx, append([]string{"disable"}, units...)...) // It also makes systemd read start.conf again.
 		}
 		return err
 	}
