@@ -94,8 +94,10 @@ func (s *Server) requestStop(ctx context.Context, pid int) error {
 		if s.cfg.OnDRBD || s.hostStops.Load() {
 			defer time.AfterFunc(stopCommandWait, func() { _ = datadir.Signal(pid, syscall.SIGINT) }).Stop()
 		}
-		if err := s.shell(ctx, s.cfg.StopCommand); err != nil {
+		if err := s.shell(ctx, s.cfg.StopCommand); err != nil && !s.hostStops.Load() {
 			return err
+		} else if err != nil { // systemctl needs D-Bus, which may have stopped already
+			s.log.Warn("agent.stop_command failed while the host is shutting down", "err", err)
 		}
 		if now, err := datadir.Postmaster(s.DataDir()); now != pid || err != nil || datadir.Stopping(s.DataDir()) {
 			return err
