@@ -28,7 +28,7 @@ const (
 	waitIsolated    wait = "With `two_hosts: fence` and no `vip.check`"
 	waitExcluded    wait = "The primary fails, and every remaining standby has `failover_priority: 0`"
 	waitStrict      wait = "No standby confirms commits"
-	waitRepeated    wait = "A primary was replaced because it could not write or was unreachable"
+	waitRepeated    wait = "A primary was replaced because it could not write, refused logins or was unreachable"
 	waitKey         wait = "A host fails while `failover.mode` or `watchdog.two_hosts` differs"
 	waitLease       wait = "One of two hosts fails while a member has a longer `watchdog.lease`"
 )
