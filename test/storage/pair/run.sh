@@ -66,7 +66,7 @@ start() { # MACHINE
 		export TMPDIR=/dev/shm HOME=$run/$1
 		# ip netns exec creates a private mount namespace, in which the user nobody is given access to /dev/net/tun.
 		exec ip netns exec dk-switch sh -c 'mount --bind "$0" /dev/net/tun && exec "$@"' "$run/tun" \
-			setpriv --reuid nobody --regid nogroup --clear-groups nice -n 0 \
+			setpriv --reuid nobody --regid nogroup --clear-groups env "LD_PRELOAD=$b/xstate.so" \
 			"$b/uml/usr/bin/linux.uml" "mem=$memory" "umid=dk-$1" root=/dev/root rootfstype=hostfs \
 			"rootflags=$b/root" ro init=/init "ubda=$store/dk-$1.disk" "ubdb=$store/dk-$1.state" \
 			"vec0:transport=tap,ifname=$1-cluster,depth=128,gro=1" "vec1:transport=tap,ifname=$1-control,depth=128,gro=1" \
