@@ -7,7 +7,7 @@ var Kinds = []Kind{
 	{
 		Name: "not_replaced", Public: public.Text,
 		Meaning: "The primary has failed, and no standby can be promoted safely.",
-		Remedy:  "The message names the server that pgproxy is waiting for. See [Troubleshooting](troubleshooting.md#there-is-no-primary).",
+		Remedy:  "See [Troubleshooting](troubleshooting.md#no-primary).",
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "The primary $backend has failed and no standby was promoted"},
 	},
 	{
@@ -18,14 +18,14 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "writes_fail", Public: public.Text,
-		Meaning: "Clients cannot write. This is an [outage](outages.md).",
-		Remedy:  "Remove the cause in the message. If the cause is unknown, the message has the last SQLSTATE.",
+		Meaning: "Clients cannot write. This is an [outage](monitoring.md#outages).",
+		Remedy:  "See [Troubleshooting](troubleshooting.md#writes-fail).",
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "Writes fail on $backend"},
 	},
 	{
 		Name: "commits_wait", Public: public.Always("synchronous_standby_names"),
 		Meaning: "Too few of the standbys in `synchronous_standby_names` are connected.",
-		Remedy:  "Bring a standby back, or change the list.",
+		Remedy:  "See [Troubleshooting](troubleshooting.md#commits-wait).",
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "Commits on $backend wait for a missing synchronous standby"},
 	},
 	{
@@ -57,7 +57,7 @@ var Kinds = []Kind{
 		Name:    "no_primary",
 		Text:    "there is no primary",
 		Meaning: "There is no primary.",
-		Remedy:  "Run `pgproxy events` to see why.",
+		Remedy:  "See [Troubleshooting](troubleshooting.md#no-primary).",
 	},
 	{
 		Name: "operation_late", Public: unchanged,

@@ -18,6 +18,7 @@ func (s clusterStatus) Text(now time.Time) string { return statusText(s, view{no
 type Problem struct {
 	Kind  string     `json:"kind"`
 	Text  string     `json:"text"`
+	Fact  string     `json:"fact"` // beginning of Text, without the evidence and the advice
 	Node  string     `json:"node,omitempty"`
 	Since *time.Time `json:"since"` // null if the start time is unknown
 }
@@ -27,7 +28,7 @@ func (s clusterStatus) Problems() (problems, notes []Problem) {
 	lines := func(all []statusProblem) []Problem {
 		lines := []Problem{}
 		for _, t := range all {
-			p := Problem{Kind: t.Kind, Text: printable(t.String()), Node: t.Node}
+			p := Problem{Kind: t.Kind, Text: printable(t.String()), Fact: printable(t.fact()), Node: t.Node}
 			if !t.since.IsZero() {
 				p.Since = &t.since
 			}

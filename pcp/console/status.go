@@ -34,6 +34,8 @@ type clusterStatus struct {
 	Notes   []statusProblem `json:"notes"`
 	// CutOff is set if the responding member has lost its majority, so the other fields may be stale.
 	CutOff *pcp.CutOff `json:"cut_off"`
+
+	cluster string // value of --cluster for the commands that status suggests, or empty
 }
 
 // statusProblem is one problem or note in the status output.
@@ -77,6 +79,8 @@ markers:
   PAUSED           an operator has paused the cluster
   HAS NO MAJORITY  the member is cut off from the others, so its data may be stale
   CANNOT SERVE     a local error keeps the member from working
+
+While clients cannot write, the line "What to do" gives the next step.
 
 If the configuration has a clusters section, the output has the first line of each cluster after
 its name, and the exit status is the highest of all clusters. Use --cluster to see the details.
@@ -128,8 +132,10 @@ func (c *console) readReport(ctx context.Context) (report, error) {
 	return s, err
 }
 
-// completeCommands adds --cluster to the problems whose text ends with a command that brings writes back.
+// completeCommands adds --cluster to the advice, and to the problems whose text ends with a command that brings
+// writes back.
 func (s *clusterStatus) completeCommands(cluster string) {
+	s.cluster = cluster
 	for _, problems := range [][]statusProblem{s.Trouble, s.Notes} {
 		for i := range problems {
 			if p := &problems[i]; cluster != "" && (p.Kind == "not_adopted" || p.Kind == "detached") {
@@ -348,8 +354,7 @@ func (s clusterStatus) primaryDown() bool {
 
 // commitsWait reports whether commits are waiting for a synchronous standby.
 func (s clusterStatus) commitsWait() bool {
-	return s.Watchdog.Outage != nil && s.Watchdog.Outage.CommitsWait() ||
-		slices.ContainsFunc(s.Trouble, func(p statusProblem) bool { return p.Kind == "commits_wait" })
+	return s.Watchdog.Outage != nil && s.Watchdog.Outage.CommitsWait() || s.problem("commits_wait") != nil
 }
 
 // virtualIPs returns a text of the form "ADDRESS on MEMBER" for each assigned virtual IP.
@@ -410,7 +415,11 @@ func statusText(s clusterStatus, v view) string {
 			nodes[i].Status = task
 		}
 	}
-	text := headline(s, v) + "\n\n" + nodesTable(nodes, v)
+	text := headline(s, v)
+	if advice := s.Advice(); advice != "" {
+		text += "\nWhat to do: " + printable(advice)
+	}
+	text += "\n\n" + nodesTable(nodes, v)
 	if len(s.Trouble)+len(s.Notes)+len(s.Watchdog.Hints) > 0 {
 		text += "\n" + problemLines(s)
 	}

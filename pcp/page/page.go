@@ -89,6 +89,7 @@ type pageState struct {
 	// that need no action.
 	Problems []console.Problem `json:"problems"`
 	Notes    []console.Problem `json:"notes"`
+	Advice   string            `json:"advice"`  // the line "What to do" of `pgproxy status`, or empty
 	Events   []pcp.Event       `json:"events"`  // newest first
 	Changes  []pcp.Change      `json:"changes"` // history of primaries and outages, newest first
 	Slots    []pcp.Slot        `json:"slots,omitempty"`
@@ -171,6 +172,7 @@ func (p *Page) read(ctx context.Context, from *pcp.Deps) pageState {
 		Member: p.deps.Operator.Member, Status: status, Events: events, Changes: changes, Slots: diagnosed.Slots, Token: p.token.IsSet(),
 	}
 	s.Problems, s.Notes = status.Problems()
+	s.Advice = status.Advice()
 	return s
 }
 

@@ -117,6 +117,8 @@ function verdict() {
     return {tone, sign: tone, head: 'This is a standby cluster.', more: state.problems, text: 'It serves only reads.', act: ''};
   }
   const stops = stopped(), rank = p => stops && STOPS.includes(p.kind) ? STOPS.indexOf(p.kind) : STOPS.length;
+  // A command in the advice needs the cluster's name, which only the page's address has.
+  const advice = state.advice && sentence(cluster ? state.advice.replace(/run pgproxy .*/, `$& --cluster ${cluster}`) : state.advice);
   const [first, ...more] = [...state.problems, ...state.notes.filter(p => p.kind === 'paused')].sort((a, b) => rank(a) - rank(b));
   if (operation && !status.watchdog.outage && !state.problems.some(p => p.kind === 'operation_late')) {
     const {from, to, kind, by} = operation, lost = kind === 'failover';
@@ -126,12 +128,13 @@ function verdict() {
       steps: [lost ? 'detect' : 'prepare', 'isolate old primary', 'promote', 'done'], step: STEPS[operation.step] ?? 0};
   }
   if (first) {
-    const [, text, command] = /^(.*?)(?:: (pgproxy(?:-pcp)? .*))?$/.exec(first.text);
+    const [, text, command] = /^(.*?)(?:: (pgproxy(?:-pcp)? .*))?$/.exec(first.text), details = text.slice(first.fact.length + 2);
     return {tone: stops ? 'bad' : 'warn', sign: first.kind === 'paused' ? 'pause' : stops ? 'bad' : 'warn', since: first.since && seconds(first.since),
-      head: text.startsWith(first.node + ':') ? sentence(text).replace(/^[^:]*/, first.node) : sentence(text), more, command,
-      text: !stops ? 'Reads and writes continue.' : ['paused', 'writes_fail'].includes(first.kind) ? '' : 'Clients cannot write.', act: ''};
+      head: first.fact.startsWith(first.node + ':') ? first.fact + '.' : sentence(first.fact), more, command,
+      text: (!stops ? 'Reads and writes continue. ' : ['paused', 'writes_fail'].includes(first.kind) ? '' : 'Clients cannot write. ') +
+        (details && sentence('details: ' + details)), act: advice};
   }
-  if (stops) return {tone: 'bad', sign: 'bad', head: 'Clients cannot write.', more: state.notes, text: 'The primary is down.', act: ''};
+  if (stops) return {tone: 'bad', sign: 'bad', head: 'Clients cannot write.', more: state.notes, text: 'The primary is down.', act: advice};
   const p = primary(), change = state.changes[0], standbys = status.nodes.filter(n => n.role === 'standby' && n.status === 'up');
   const cost = change && change.from && now() - seconds(change.at) < 36000 &&
     (change.kind === 'outage' ? `Writes were unavailable for ${change.no_writes_seconds.toFixed(1)} s until ${when(seconds(change.at))}: ${change.reason}.` :

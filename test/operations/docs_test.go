@@ -194,6 +194,23 @@ func TestDocumentedMessagesExist(t *testing.T) {
 	}
 }
 
+// TestTroubleshootingQuotesStatus checks that the phrases by which docs/troubleshooting.md identifies a failure occur in
+// the source code.
+func TestTroubleshootingQuotesStatus(t *testing.T) {
+	made := sources(t)
+	cells := regexp.MustCompile("(?m)^\\| (`[^|]+`) \\|").FindAllStringSubmatch(readFile(t, root+"/docs/troubleshooting.md"), -1)
+	if len(cells) < 15 {
+		t.Errorf("found %d rows that begin with a phrase, want at least 15", len(cells))
+	}
+	for _, cell := range cells {
+		for _, phrase := range regexp.MustCompile("`, `|`| \\.\\.\\. ").Split(cell[1], -1) {
+			if !strings.Contains(made, phrase) {
+				t.Errorf("the source code lacks %q, want it as docs/troubleshooting.md quotes it", phrase)
+			}
+		}
+	}
+}
+
 // sources returns the concatenated Go source files of the product, without tests.
 func sources(t *testing.T) string {
 	t.Helper()

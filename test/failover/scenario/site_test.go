@@ -94,13 +94,13 @@ func TestAllowedWaits(t *testing.T) {
 			t.Errorf("%s, %s on %s: got %q (%v), want %q", c.site, c.part, hosts[c.host].Name, got, err, c.want)
 		}
 	}
-	manual, err := os.ReadFile("../../../docs/outages.md")
+	manual, err := os.ReadFile("../../../docs/troubleshooting.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, w := range []wait{waitMajority, waitTwoHosts, waitPrimaryHost, waitSlowDevice, waitHang, waitIsolated, waitExcluded, waitStrict, waitRepeated, waitKey, waitLease} {
-		if !strings.Contains(string(manual), "\n| "+string(w)) {
-			t.Errorf("outages.md has no row that begins with %q, want one", w)
+		if !strings.Contains(string(manual), string(w)) {
+			t.Errorf("troubleshooting.md lacks the situation %q, want it there", w)
 		}
 	}
 }

@@ -15,8 +15,8 @@ import (
 // writesReturn is the time within which writes must return, unless a wait applies.
 const writesReturn = 20 * time.Second
 
-// wait is a situation in which writes may stop for longer than writesReturn. Its value is the beginning of a row in
-// the table of docs/outages.md.
+// wait is a situation in which writes may stop for longer than writesReturn. Its value is the beginning of its
+// description in docs/troubleshooting.md.
 type wait string
 
 const (

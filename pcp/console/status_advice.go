@@ -1,0 +1,72 @@
+package console
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/pcp"
+)
+
+// Advice returns the operator's next step while clients cannot write or commits wait. Otherwise it returns "".
+// It also returns "" for a member without a majority, whose headline has the next step.
+//
+// It names a command only if that command is right whatever the cause, and never one that gives up commits.
+func (s clusterStatus) Advice() string {
+	w := s.Watchdog
+	stuck := s.problem("operation_late") != nil || slices.ContainsFunc(w.Problems, func(p pcp.Problem) bool { return p.Kind == "not_replaced" })
+	noPrimary := (s.Primary == "" || s.primaryDown()) && !s.standbyCluster()
+	switch unadopted := s.problem("not_adopted"); {
+	case s.CutOff != nil || w.NoBackends:
+	case unadopted != nil:
+		return "if " + unadopted.Node + " has the current data, " + s.run("adopt "+unadopted.Node)
+	case w.Operation != nil && !stuck && (noPrimary || w.Outage != nil):
+		return "wait until the " + w.Operation.Kind + " has ended"
+	case noPrimary && w.Patroni:
+		return "run patronictl list"
+	case noPrimary && !w.Failover && !w.External:
+		return "start the primary, or " + s.run("failover on")
+	case noPrimary:
+		return `look up the reason below under "No primary" in troubleshooting.md`
+	case w.Paused != nil:
+		return "when the maintenance is over, " + s.run("resume")
+	case s.commitsWait():
+		return `bring a standby back, or see "Commits wait" in troubleshooting.md`
+	case w.Outage != nil:
+		return `look up the cause under "Writes fail" in troubleshooting.md`
+	}
+	return ""
+}
+
+// problem returns the first problem of a kind, or nil if there is none.
+func (s clusterStatus) problem(kind string) *statusProblem {
+	if i := slices.IndexFunc(s.Trouble, func(p statusProblem) bool { return p.Kind == kind }); i >= 0 {
+		return &s.Trouble[i]
+	}
+	return nil
+}
+
+// run returns the instruction to run a command of pgproxy for this cluster.
+func (s clusterStatus) run(command string) string {
+	if s.cluster != "" {
+		command += " --cluster " + s.cluster
+	}
+	return "run pgproxy " + command
+}
+
+// fact returns the problem's line without the evidence and the advice, which begin at the first colon or semicolon
+// outside parentheses.
+func (t statusProblem) fact() string {
+	depth := 0
+	for i, r := range t.Reason {
+		switch {
+		case r == '(':
+			depth++
+		case r == ')':
+			depth--
+		case depth == 0 && (r == ':' || r == ';') && strings.HasPrefix(t.Reason[i+1:], " "):
+			t.Reason = t.Reason[:i]
+			return t.String()
+		}
+	}
+	return t.String()
+}
