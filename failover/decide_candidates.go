@@ -89,7 +89,7 @@ func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, *caus
 	if lost := p.lostStandbyAhead(best, reported); lost != "" {
 		return nil, cause.Quote(fmt.Sprintf("%s had more WAL than %s, which may include acknowledged commits", lost, best.name))
 	}
-	return bestPromotable(reported, best, old)
+	return p.bestPromotable(reported, best, old)
 }
 
 // compareCandidates orders the better candidate above the worse one.

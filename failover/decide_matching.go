@@ -21,7 +21,7 @@ func (p *pass) beginMatchingCatchUp(best *candidate, reported []candidate, o *cl
 	if best.target || p.acceptedStandby() != "" || p.state.Format < cluster.SixthRelease || !p.in.Known.Fetching.IsZero() {
 		return false
 	}
-	better := slices.DeleteFunc(promotable(reported, o.Old), func(c candidate) bool {
+	better := slices.DeleteFunc(p.promotable(reported, o.Old), func(c candidate) bool {
 		return c.mismatches >= best.mismatches || c.unfit || c.rebuilding || c.replaysLong() ||
 			p.lostFlushedWAL(c) || !p.state.Continues(c.timeline, c.end, c.history)
 	})

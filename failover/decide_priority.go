@@ -19,14 +19,16 @@ const (
 )
 
 // promotable returns the candidates that a failover may promote. The priority does not apply to the old
-// primary or to the target of a switchover, because an operator has chosen them.
-func promotable(reported []candidate, old string) []candidate {
-	return slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool { return !c.preference.Promotable() && !c.target && c.name != old })
+// primary, the target of a switchover or the server of a takeover, because an operator has chosen them.
+func (p *pass) promotable(reported []candidate, old string) []candidate {
+	return slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool {
+		return !c.preference.Promotable() && !c.target && c.name != old && !p.tookOverFrom(c.name, old)
+	})
 }
 
 // bestPromotable returns the best candidate that may be promoted, given that top has the most WAL.
-func bestPromotable(reported []candidate, top candidate, old string) (*candidate, *cause.Cause) {
-	allowed := promotable(reported, old)
+func (p *pass) bestPromotable(reported []candidate, top candidate, old string) (*candidate, *cause.Cause) {
+	allowed := p.promotable(reported, old)
 	if len(allowed) == 0 {
 		return nil, cause.Quote(fmt.Sprintf("%s has failover_priority 0; to promote it nevertheless, run pgproxy promote %s --accept-loss", top.name, top.name))
 	}
@@ -42,7 +44,7 @@ func bestPromotable(reported []candidate, top candidate, old string) (*candidate
 func (p *pass) beginCatchUp(best *candidate, reported []candidate, old string) *candidate {
 	var without *candidate
 	if p.state.Sync.Method != cluster.SyncNone {
-		without, _ = p.choose(promotable(reported, old), old)
+		without, _ = p.choose(p.promotable(reported, old), old)
 	}
 	if without != nil && p.timeInPhase() >= optionalCatchUpWait {
 		return without

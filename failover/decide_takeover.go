@@ -11,6 +11,15 @@ func (p *pass) leftBehind(b *cluster.Backend) bool {
 	return p.state.LeftBehind(b.Agent) && !p.voter(b.Agent) && p.agentReport(b) == nil
 }
 
+// tookOverFrom reports whether an operator has taken over on the host of standby, without the member of the primary old.
+func (p *pass) tookOverFrom(standby, old string) bool {
+	if b := p.state.Backend(old); b == nil || !p.leftBehind(b) {
+		return false
+	}
+	last := p.state.Takeovers[len(p.state.Takeovers)-1]
+	return last.Manual && last.Member == p.state.Backend(standby).Agent
+}
+
 // hostOff returns verdictLost for a server that responds to no member after a takeover has continued without
 // its host. The takeover replaces the evidence of a majority.
 func hostOff(e *evidence) finding {

@@ -185,8 +185,8 @@ func (s *script) operator(t *testing.T, d *datadriven.TestData) string {
 		case "marks": // a standby has replayed and flushed a position
 			end := cluster.LSN(atoi(t, w[2]))
 			c.Kind, c.Expect, c.Marks = cluster.KindMarks, s.state.Epoch, &cluster.Marks{Replicated: end, Flushed: map[string]cluster.LSN{w[1]: end}}
-		case "takeover": // m1 continues without the named members
-			c.Kind, c.Takeover = cluster.KindTakeover, &cluster.Takeover{Member: "m1", Off: w[1:]}
+		case "takeover", "manual-takeover": // m1 continues without the named members
+			c.Kind, c.Takeover = cluster.KindTakeover, &cluster.Takeover{Member: "m1", Off: w[1:], Manual: w[0] != "takeover"}
 		case "advance":
 			c.Kind, c.Expect = cluster.KindAdvance, s.state.Epoch
 			if err := c.Phase.UnmarshalText([]byte(w[1])); err != nil {

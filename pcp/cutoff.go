@@ -16,7 +16,7 @@ import (
 const CutOffAfter = 2 * time.Second
 
 // takeoverHint tells the operator of a member without a majority how to continue.
-const takeoverHint = "If all other hosts are off, run pgproxy takeover here."
+const takeoverHint = "If the lost hosts are off, run pgproxy takeover here."
 
 // cutOffHeader is the response header that carries a CutOff as JSON.
 const cutOffHeader = "Pgproxy-Cut-Off"

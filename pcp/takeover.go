@@ -14,8 +14,10 @@ import (
 // TakeoverPlan describes what a takeover would do.
 type TakeoverPlan struct {
 	Member string   `json:"member"`
-	Off    []string `json:"off"`            // members whose hosts must be switched off
+	Off    []string `json:"off"`            // members whose hosts must be switched off, except for Standbys
 	Loss   string   `json:"loss,omitempty"` // acknowledged commits that may be lost; empty if there are none
+	// Standbys lists the members of Off whose standbys respond and are not ahead. Only their pgproxy must be stopped.
+	Standbys []string `json:"standbys,omitempty"`
 	// Effects lists the other consequences as sentences.
 	Effects []string `json:"effects,omitempty"`
 }
@@ -137,9 +139,16 @@ func (p TakeoverPlan) Question() string {
 	if p.Loss != "" {
 		loss = "ACKNOWLEDGED COMMITS MAY BE LOST: " + p.Loss + "."
 	}
-	off := strings.Join(p.Off, " and ")
-	lines := slices.Concat([]string{p.Member + " continues the cluster without " + off + "."}, p.Effects, []string{
-		loss, "A takeover while another host is running can result in two primaries.", "Have you switched off " + off + "?",
+	var compared, done []string
+	if off := slices.DeleteFunc(slices.Clone(p.Off), func(m string) bool { return slices.Contains(p.Standbys, m) }); len(off) > 0 {
+		done = append(done, "switched off "+strings.Join(off, " and "))
+	}
+	if on := strings.Join(p.Standbys, " and "); on != "" {
+		compared = append(compared, "The server on "+p.Member+" has all WAL that is on "+on+".")
+		done = append(done, "stopped pgproxy on "+on)
+	}
+	lines := slices.Concat([]string{p.Member + " continues the cluster without " + strings.Join(p.Off, " and ") + "."}, p.Effects, compared, []string{
+		loss, "A takeover while another member or primary is running can result in two primaries.", "Have you " + strings.Join(done, ", and ") + "?",
 	})
 	return strings.Join(lines, "\n")
 }
@@ -150,7 +159,7 @@ func (c *Client) PlanTakeover(ctx context.Context) (plan TakeoverPlan, err error
 	return plan, err
 }
 
-// Takeover makes the member continue the cluster without the other members, whose hosts must be off. It passes
+// Takeover makes the member continue the cluster without the other members, which must not run. It passes
 // the events to fn, and returns when the primary accepts commits.
 func (c *Client) Takeover(ctx context.Context, acceptLoss bool, fn func(Event) error) (string, error) {
 	return stream(ctx, c, http.MethodPost, "takeover", takeoverRequest{AcceptLoss: acceptLoss}, fn)

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -19,9 +20,10 @@ import (
 
 // TakeoverPlan describes what a takeover by this member would do.
 type TakeoverPlan struct {
-	Off   []string       // the other members, which must be switched off
-	Loss  string         // the acknowledged commits that may be lost; empty if there are none
-	State *cluster.State // the cluster state that the takeover would continue
+	Off      []string       // the other members, which must not run
+	Loss     string         // the acknowledged commits that may be lost; empty if there are none
+	State    *cluster.State // the cluster state that the takeover would continue
+	Standbys []string       // the members of Off whose standbys respond and are not ahead
 }
 
 // PlanTakeover returns the consequences of Takeover, or the reason why Takeover would be refused.
@@ -35,13 +37,27 @@ func (w *Watchdog) PlanTakeover(ctx context.Context) (TakeoverPlan, error) {
 	case w.quorum() && w.Split() == "" || time.Now().Before(w.LeaseEnd()):
 		return TakeoverPlan{}, fmt.Errorf("%s has a majority, so no takeover is needed", w.deps.Name)
 	}
-	others := w.discoverMembers(ctx, helloRequest{})
-	s, err := w.situation(n)
-	if err == nil && s.MayIgnoreEmpty() {
-		maps.DeleteFunc(others, func(_ string, h memberInfo) bool { return h.Empty && !n.votes(h.ID) })
+	var seen map[string]cluster.Observation
+	var probes sync.WaitGroup
+	if w.deps.ProbeAll != nil {
+		probes.Go(func() { seen = w.deps.ProbeAll(ctx) })
 	}
-	if running := slices.Sorted(maps.Keys(others)); len(running) > 0 {
-		return TakeoverPlan{}, fmt.Errorf("pgproxy is running on %s, but a takeover requires all other hosts to be off", strings.Join(running, " and "))
+	others := w.discoverMembers(ctx, helloRequest{})
+	probes.Wait()
+	s, err := w.situation(n)
+	var running, empty []string
+	for _, name := range slices.Sorted(maps.Keys(others)) {
+		if h := others[name]; err == nil && s.MayIgnoreEmpty() && h.Empty && !n.votes(h.ID) {
+			empty = append(empty, name)
+		} else {
+			running = append(running, name)
+		}
+	}
+	if len(running) > 0 {
+		return TakeoverPlan{}, fmt.Errorf("pgproxy is running on %s; stop pgproxy there, but leave a standby running, so that its WAL can be compared", strings.Join(running, " and "))
+	}
+	if err == nil {
+		err = ctx.Err() // an interrupted probe has not shown that its server is silent
 	}
 	if err != nil {
 		return TakeoverPlan{}, err
@@ -49,11 +65,15 @@ func (w *Watchdog) PlanTakeover(ctx context.Context) (TakeoverPlan, error) {
 	if b := s.State.BackendOf(w.deps.Name); b != nil && (b.Rebuild || b.Status == cluster.StatusRecovering) {
 		return TakeoverPlan{}, fmt.Errorf("%s needs a rebuild and cannot become the primary", b.Name)
 	}
-	return TakeoverPlan{Off: n.others(), Loss: s.Loss(), State: s.State}, nil
+	standbys, err := s.Compare(seen, empty)
+	if err != nil {
+		return TakeoverPlan{}, err
+	}
+	return TakeoverPlan{Off: n.others(), Loss: s.Loss(), State: s.State, Standbys: standbys}, nil
 }
 
 // Takeover makes this member the only voter of a cluster with a new ID and the current cluster state (S10). The
-// caller must have made sure that all other members are off. Unless acceptLoss is true, Takeover refuses if
+// caller must have made sure that no other member runs. Unless acceptLoss is true, Takeover refuses if
 // acknowledged commits may be lost. reason is recorded in the event.
 func (w *Watchdog) Takeover(ctx context.Context, acceptLoss bool, reason string) error {
 	check := func(loss string) error {

@@ -15,12 +15,14 @@ func (c *console) takeoverCommand() *cobra.Command {
 	var acceptLoss bool
 	cmd := &cobra.Command{
 		Use:   "takeover",
-		Short: "Continue on this host after all other hosts were lost",
-		Long: `Continue the cluster on this host after the majority was lost. Switch off all other hosts first,
-including a witness. A takeover while another host is running can result in two primaries.
+		Short: "Continue on this host after the majority was lost",
+		Long: `Continue the cluster on this host after the majority was lost. First switch off the hosts that you
+cannot reach. On the others, stop pgproxy, but leave a standby running. A takeover while another
+member or primary is running can result in two primaries.
 
-The command shows what may be lost and asks for confirmation. Without a terminal it requires
---yes, which states that the other hosts are off. If acknowledged commits may be lost, it also
+The command refuses while another server responds as a primary or has more WAL, and names that
+server. Otherwise it shows what may be lost and asks for confirmation. Without a terminal it requires
+--yes, which states that no other member runs. If acknowledged commits may be lost, it also
 requires --accept-loss. It keeps the cluster state and the history, promotes this host's server if
 necessary, and returns when the primary accepts commits. With failover.synchronous: strict,
 commits stop waiting for a standby until one returns.
@@ -43,7 +45,7 @@ The other hosts rejoin by themselves. Start them one at a time.`,
 		}),
 	}
 	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "give up the commits that exist only on the other hosts")
-	cmd.Flags().BoolVarP(&c.prompt.yes, "yes", "y", false, "confirm that all other hosts are off")
+	cmd.Flags().BoolVarP(&c.prompt.yes, "yes", "y", false, "confirm that no other member runs")
 	return cmd
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
@@ -175,4 +177,48 @@ func TestTakeover(t *testing.T) {
 	p.order(p.h2, "recover", "h1")
 	p.whole(p.h2)
 	p.writes()
+}
+
+// TestTakeoverComparesServers tries a takeover on the standby that lacks an acknowledged row, and then follows the
+// advice of its refusal.
+func TestTakeoverComparesServers(t *testing.T) {
+	pgtest.Long(t)
+	in := startWithTimers(t.Context(), t, rig.Options{
+		Servers: 3, Watchdog: pairWatchdog, Sections: synchronousFailover("on"), Priority: map[string]int{"h3": 0}, // h2 is synchronous
+	})
+	p, h3 := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}, in.Hosts[2]
+	p.whole(p.h1)
+	await.Until(t, "a table", func(ctx context.Context) error {
+		return p.exec(ctx, "CREATE TABLE IF NOT EXISTS taken (n int PRIMARY KEY)")
+	})
+	p.must(h3.StopProcesses(t.Context(), regexp.MustCompile("walreceiver")))
+	p.writes()
+
+	p.must(errors.Join(p.h1.KillMember(), p.h2.KillMember()))
+	p.says(h3, "status", "HAS NO MAJORITY")
+	refuses := func(text string) {
+		t.Helper()
+		await.Until(t, "the refusal "+text, func(ctx context.Context) error {
+			out, err := h3.PCP(ctx, "takeover", "--yes", "--accept-loss")
+			if err == nil {
+				return await.Stop(fmt.Errorf("the takeover has succeeded:\n%s", out))
+			}
+			if !strings.Contains(out, text) {
+				return err
+			}
+			return nil
+		})
+	}
+	refuses("h1 responds as a primary")
+	p.must(powerOff(p.h1))
+	refuses("h2 has more WAL than h3")
+
+	p.must(h3.KillMember())
+	<-p.h2.MemberEnded()
+	p.must(p.h2.StartMember())
+	p.says(p.h2, "status", "pgproxy takeover")
+	p.refused(p.h2, "Have you switched off h1, and stopped pgproxy on h3?", "takeover", "--accept-loss")
+	p.order(p.h2, "takeover", "--yes", "--accept-loss")
+	p.writes()
+	p.must(h3.ThawServer())
 }

@@ -109,7 +109,9 @@ func (s *stack) planTakeover(ctx context.Context) (pcp.TakeoverPlan, error) {
 	if err != nil {
 		return pcp.TakeoverPlan{}, err
 	}
-	return pcp.NewTakeoverPlan(s.cfg.Name, plan.Off, plan.Loss, plan.State), nil
+	shown := pcp.NewTakeoverPlan(s.cfg.Name, plan.Off, plan.Loss, plan.State)
+	shown.Standbys = plan.Standbys
+	return shown, nil
 }
 
 func (s *stack) hints() []string {

@@ -227,6 +227,16 @@ func (s *stack) probe(ctx context.Context, backend string, login bool) {
 	both.Wait()
 }
 
+// probeAll probes all backends at once, and inspects the local server.
+func (s *stack) probeAll(ctx context.Context) map[string]cluster.Observation {
+	var all sync.WaitGroup
+	for _, b := range s.running.Load().Backends {
+		all.Go(func() { s.probe(ctx, b.Name, false) })
+	}
+	all.Wait()
+	return s.monitor.Observations()
+}
+
 // nudgeOnProbeChange sends a report to the leader immediately whenever the probe results change in a way that
 // the leader may have to act on (see decisionKey).
 func (s *stack) nudgeOnProbeChange(ctx context.Context) error {

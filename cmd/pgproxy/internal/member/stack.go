@@ -198,13 +198,14 @@ func (s *stack) newWatchdog(id *identity.Identity) (*watchdog.Watchdog, error) {
 	if s.cfg.Watchdog != nil {
 		cfg = *s.cfg.Watchdog
 	}
+	probeAll := s.probeAll
 	if s.cfg.Failover.Mode != failover.ModeManaged {
-		cfg.TwoHosts = watchdog.TwoHostsWait // the other values rely on the agents
+		cfg.TwoHosts, probeAll = watchdog.TwoHostsWait, nil // the other values rely on the agents
 	}
 	return watchdog.New(cfg, watchdog.Deps{
 		Name: s.cfg.Name, DataDir: s.cfg.DataDir, Identity: id, Witness: s.cfg.Witness(), StartWait: s.cfg.Failover.StartWait,
 		Report: s.report, Probe: s.probe, Cancel: s.member.cancel, Operate: s.operate, Offer: s.member.offer, CheckFounder: s.founderCheck(),
-		Logger: s.log, Registerer: s.registry,
+		ProbeAll: probeAll, Logger: s.log, Registerer: s.registry,
 	})
 }
 
