@@ -12,7 +12,7 @@ import (
 
 // TestManualEvents checks that the manual explains every kind of event and quotes its current text.
 func TestManualEvents(t *testing.T) {
-	manual, err := os.ReadFile("../docs/monitoring.md")
+	manual, err := os.ReadFile("../docs/problems.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -31,7 +31,7 @@ type Status struct {
 
 // Problem is a lasting condition of the cluster. It needs an operator's attention unless Note is true.
 type Problem struct {
-	Kind   string    `json:"kind"`             // one of the kinds in docs/monitoring.md
+	Kind   string    `json:"kind"`             // one of the kinds in docs/problems.md
 	Node   string    `json:"node,omitempty"`   // affected server, if any
 	Member string    `json:"member,omitempty"` // affected member, if any
 	Since  time.Time `json:"since"`            // zero if unknown

@@ -31,7 +31,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Clients cannot write; pgproxy status shows the cause"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       # Generated from internal/diagnosis/kinds.go by `make docs`.
       - alert: PgproxyNotReplaced
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="not_replaced"}) == 1
@@ -39,56 +39,56 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The primary {{ $labels.backend }} has failed and no standby was promoted"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyNotAdopted
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="not_adopted"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "The primary {{ $labels.backend }} gets no writes until an operator adopts it"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyWritesFail
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="writes_fail"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Writes fail on {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyCommitsWait
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="commits_wait"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Commits on {{ $labels.backend }} wait for a missing synchronous standby"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyAddressUnavailable
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="address_unavailable"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Clients cannot connect to a virtual IP"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyCannotServe
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="cannot_serve"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} cannot serve clients"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyCertificateRejected
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="certificate_rejected"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "A certificate for {{ $labels.backend }}{{ $labels.member }} fails verification"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyPatroni
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="patroni"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} cannot reach a Patroni, or finds no leader"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxySplitBrain
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="split_brain"}) == 1
         for: 1m
@@ -102,7 +102,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The DRBD disk of {{ $labels.backend }} is out of date, so the server cannot move there"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyDiskAside
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="disk_aside"}) == 1
         for: 5m
@@ -115,21 +115,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "An unknown server streams from {{ $labels.backend }} with the slot or the name of a standby"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyGuaranteeVoid
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="guarantee_void"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "Commits on {{ $labels.backend }} do not wait for a standby although failover.synchronous is on"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyUnprotected
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="unprotected"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "No synchronous standby protects the writes on {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyStrictSuspended
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="strict_suspended"}) == 1
         for: 1m
@@ -150,117 +150,117 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} runs with other failover settings than the other members"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxySynchronousNotInEffect
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="synchronous_not_in_effect"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "failover.synchronous is configured but not in effect on {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyNoCarrier
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="no_carrier"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "A network interface of {{ $labels.member }} has no carrier"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyGatewayUnreachable
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="gateway_unreachable"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} does not reach its gateway"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyLinkDown
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="link_down"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} does not reach an address of another member"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyLoopStalled
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="loop_stalled"}) == 1
         labels: {severity: warning}
         annotations:
           summary: "An event loop of {{ $labels.member }} stalled and delayed its clients"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyRecoveryWaits
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="recovery_waits"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} cannot be rebuilt"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyFileFaulty
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="file_faulty"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The configuration file of {{ $labels.member }} has an error and was not loaded"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyLoginRefused
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="login_refused"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} rejects the monitor role"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyNoAuthQuery
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="no_auth_query"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "No client can log in through {{ $labels.member }}, because the auth query fails"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyAgentLockedOut
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="agent_locked_out"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} rejects the login of its own agent"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyMembersNotAdmitted
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="members_not_admitted"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} cannot update the members in pg_hba.conf"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyNotStreaming
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="not_streaming"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} does not stream from the primary"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyNotReplaying
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="not_replaying"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} does not replay WAL"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxySettingRejected
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="setting_rejected"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} has rejected a shared setting"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyWalGivenUp
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="wal_given_up"}) == 1
         labels: {severity: warning}
         annotations:
           summary: "The primary has given up the WAL for {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxySpaceHeld
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="space_held"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Old data or WAL takes up the remaining space of {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyCollationChanged
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="collation_changed"}) == 1
         labels: {severity: critical}
@@ -273,7 +273,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The host of the primary {{ $labels.backend }} lacks something that a database uses"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyHostDiffers
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="host_differs"}) == 1
         for: 5m
@@ -287,7 +287,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The host of {{ $labels.backend }} lacks an extension that a database uses"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxySlotLost
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="slot_lost"}) == 1
         labels: {severity: warning}
@@ -307,158 +307,158 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "An external WAL receiver does not follow {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyDiskFilling
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="disk_filling"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.backend }}{{ $labels.member }} is nearly full"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyArchiveHole
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="archive_hole"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The WAL archive may have a gap: take a new base backup"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyArchiveBacklog
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="archive_backlog"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} has WAL of an earlier timeline that is not archived"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyArchiveFails
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="archive_fails"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "WAL archiving fails on {{ $labels.backend }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyArchiveLate
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="archive_late"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "WAL archiving on {{ $labels.backend }} is falling behind"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyHookFailing
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="hook_failing"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} cannot deliver events to a hook"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyCertificateExpires
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="certificate_expires"}) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "A certificate for {{ $labels.backend }}{{ $labels.member }} is about to expire"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyPaused
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="paused"}) == 1
         labels: {severity: critical}
         annotations:
           summary: "Writes are paused for longer than expected"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyFailoverOff
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="failover_off"}) == 1
         labels: {severity: warning}
         annotations:
           summary: "Automatic failover is off for longer than expected"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyDetached
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="detached"}) == 1
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.backend }} is detached for longer than expected"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyUnprepared
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="unprepared"}) >= 0
         for: 1h
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.backend }} is missing a prerequisite for failover"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxyDurability
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="durability"}) >= 0
         for: 1h
         labels: {severity: info}
         annotations:
           summary: "Settings on {{ $labels.backend }} exempt some commits from synchronous replication"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxyCommandLine
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="command_line"}) >= 0
         for: 1h
         labels: {severity: info}
         annotations:
           summary: "The command line of {{ $labels.backend }} overrides its configuration files"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxyNeedsRestart
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="needs_restart"}) >= 0
         for: 1h
         labels: {severity: info}
         annotations:
           summary: "pgproxy on {{ $labels.member }} needs a restart to apply its configuration"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxyServerNeedsRestart
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="server_needs_restart"}) >= 0
         for: 15m
         labels: {severity: info}
         annotations:
           summary: "PostgreSQL on {{ $labels.backend }} needs a restart to apply its settings"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxySettingsDiffer
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="settings_differ"}) >= 0
         for: 1h
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.backend }} runs with other settings than the primary"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxyMembersDiffer
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="members_differ"}) >= 0
         for: 1h
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.member }} runs with another configuration than other members"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxyNoReaders
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="no_readers"}) >= 0
         for: 15m
         labels: {severity: info}
         annotations:
           summary: "All reads go to the primary {{ $labels.backend }} because no standby is available"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxySynchronousChanged
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="synchronous_changed"}) >= 0
         for: 15m
         labels: {severity: info}
         annotations:
           summary: "synchronous_standby_names on {{ $labels.backend }} was changed outside pgproxy"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxyPatroniPaused
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="patroni_paused"}) >= 0
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "Patroni has been paused for an hour"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxySlow
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="slow"}) >= 0
         for: 15m
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.backend }} responds slowly"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxyNeedsAttention
         expr: max by (job, cluster, kind, backend, member) (pgproxy_problem{kind=~"no_primary|operation_late|member_lost|agent|node_down|node_quarantined|configuration"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "pgproxy status reports a problem of the kind {{ $labels.kind }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       # End of the generated alerts.
       # Only the leader counts a change of the primary. The kind "external" is a promotion by another tool.
       - alert: PgproxyFailover
@@ -466,13 +466,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A standby has replaced the primary; pgproxy history shows why"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#events
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#events
       - alert: PgproxyEventNotDelivered
         expr: increase(pgproxy_event_deliveries_total{outcome="given_up"}[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has given up delivering an event to {{ $labels.hook }}"
-          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#commands-and-webhooks
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/hooks.md
       - alert: PgproxyNoQuorum
         expr: pgproxy_watchdog_quorum == 0
         for: 1m

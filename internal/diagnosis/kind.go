@@ -19,7 +19,7 @@ type Kind struct {
 	// hidden, unless the rule supplies a public text.
 	Public func(detail string) string
 
-	Meaning, Remedy string // Markdown for the table in docs/monitoring.md
+	Meaning, Remedy string // Markdown for the table in docs/problems.md
 	Alert           Alert
 }
 

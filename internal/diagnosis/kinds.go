@@ -334,7 +334,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "hook_failing", Text: "events are not delivered: %s; correct the hook, and run pgproxy events test on that member",
-		Meaning: "A [hook](#commands-and-webhooks) has failed four times in a row on a member, the member has given up an event, or no member has the hook's program. " +
+		Meaning: "A [hook](hooks.md) has failed four times in a row on a member, the member has given up an event, or no member has the hook's program. " +
 			"The problem ends when that member delivers an event to the hook, when a reload removes the hook, or at a restart.",
 		Remedy: "Remove the cause in the message, and run `pgproxy events test` on that member.",
 		Alert:  Alert{Level: "warning", For: "1m", Summary: "$member cannot deliver events to a hook"},

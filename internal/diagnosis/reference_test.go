@@ -42,7 +42,7 @@ func TestProblemsReferencePage(t *testing.T) {
 				text += fmt.Sprintf("| `%s` | %s | %s |\n", k.Name, k.Meaning, k.Remedy)
 			}
 		}
-		checkGenerated(t, "../../docs/monitoring.md",
+		checkGenerated(t, "../../docs/problems.md",
 			"<!-- "+table+": generated from internal/diagnosis/kinds.go by `make docs` -->", "<!-- "+table+": end -->", text+"\n")
 	}
 }
@@ -65,7 +65,7 @@ func TestAlertsReferencePage(t *testing.T) {
 			fmt.Fprintf(&text, "        for: %s\n", a.For)
 		}
 		fmt.Fprintf(&text, "        labels: {severity: %s}\n        annotations:\n          summary: %q\n", a.Level, labels.Replace(a.Summary))
-		fmt.Fprintf(&text, "          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/%s\n", cmp.Or(a.Runbook, "docs/monitoring.md#"+table))
+		fmt.Fprintf(&text, "          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/%s\n", cmp.Or(a.Runbook, "docs/problems.md#"+table))
 	}
 	var others []string
 	for _, k := range Kinds {

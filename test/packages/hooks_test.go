@@ -13,7 +13,7 @@ import (
 // new strings adapt the script to the test.
 func (m *machine) recipe(heading string, oldNew ...string) (entry string) {
 	m.t.Helper()
-	parts := regexp.MustCompile("(?s)`(/usr/local/bin/[^`]+)`.*?```sh\n(.*?)```.*?```yaml\non_event:\n(.*?)```").FindStringSubmatch(section(m.t, "monitoring.md", heading))
+	parts := regexp.MustCompile("(?s)`(/usr/local/bin/[^`]+)`.*?```sh\n(.*?)```.*?```yaml\non_event:\n(.*?)```").FindStringSubmatch(section(m.t, "hooks.md", heading))
 	if parts == nil {
 		m.t.Fatalf("the section %s has no path, script and entry of on_event", heading)
 	}
@@ -41,7 +41,7 @@ func TestHookRecipes(t *testing.T) {
 
 	const config = "/etc/pgproxy/pgproxy.yaml"
 	m.runWithInput("on_event:\n"+m.recipe("Mail", "dba@example.com", "postgres@localhost")+m.recipe("Alertmanager"), "cat >>"+config+"; pgproxy reload")
-	test := documented(t, "monitoring.md", "Testing the hooks", "sudo pgproxy events test")
+	test := documented(t, "hooks.md", "Testing the hooks", "sudo pgproxy events test")
 	if got, want := m.run(test), "h1 delivered a test event to on_event[0], on_event[1]\n"; got != want {
 		t.Errorf("%s prints %q, want %q", test, got, want)
 	}
