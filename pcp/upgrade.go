@@ -47,6 +47,8 @@ type UpgradePlan struct {
 	Standbys  []string `json:"standbys"` // the first is promoted in a rollback
 	Pause     float64  `json:"pause_seconds"`
 	Notes     []string `json:"notes"`
+	// Remaining is the work that the upgrade leaves to the operator, such as indexes to rebuild.
+	Remaining []string `json:"remaining,omitempty"`
 }
 
 // upgradeItem is the stream item of the upgrade command. Exactly one field is set.
@@ -136,12 +138,12 @@ func (s *Server) upgrade(ctx context.Context, r *request) error {
 		if err := run.sayTasks(ctx, state); err != nil {
 			return true, err
 		}
-		return run.result(state, plan, begun.Epoch)
+		return run.result(ctx, state, plan, begun.Epoch)
 	})
 }
 
 // result ends the response once the upgrade has been rolled back, or the standbys have been rebuilt.
-func (run *upgradeRun) result(state *cluster.State, plan UpgradePlan, id uint64) (over bool, err error) {
+func (run *upgradeRun) result(ctx context.Context, state *cluster.State, plan UpgradePlan, id uint64) (over bool, err error) {
 	u := state.Upgrade
 	switch {
 	case u == nil || u.ID != id:
@@ -162,6 +164,9 @@ func (run *upgradeRun) result(state *cluster.State, plan UpgradePlan, id uint64)
 		default:
 			return false, nil
 		}
+	}
+	if done, err := run.sayRemaining(ctx, state, plan); !done {
+		return err != nil, err
 	}
 	return true, run.r.out.end("the cluster runs PostgreSQL %d; take a new backup, and then run pgproxy upgrade finish on each host", plan.To)
 }
@@ -297,7 +302,7 @@ func (run *upgradeRun) rehearse(ctx context.Context, plan UpgradePlan) (UpgradeP
 	if err == nil && pause > limit {
 		err = conflict("writes would wait about %v, but --max-pause is %v", pause, limit)
 	}
-	plan.From, plan.Pause = primary.From, pause.Seconds()
+	plan.From, plan.Pause, plan.Remaining = primary.From, pause.Seconds(), primary.Remaining
 	plan.Notes = append([]string{
 		"Until a standby is rebuilt, new commits have only one copy, there is no failover, and the primary serves all reads.",
 		fmt.Sprintf("A failure or a pause of more than %v returns to PostgreSQL %d with every commit.", limit, plan.From),

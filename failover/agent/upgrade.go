@@ -262,18 +262,6 @@ func (k *upgradeKeeper) beginArchiving(ctx context.Context, h *pgupgrade.Host) (
 	return err
 }
 
-// analyze completes the planner's statistics. It tries once, because autovacuum also does that in time.
-func (k *upgradeKeeper) analyze(ctx context.Context, h *pgupgrade.Host) error {
-	if !disk.Exists(k.path("analyze")) {
-		return nil
-	}
-	err := h.Analyze(ctx)
-	if ctx.Err() != nil {
-		return err
-	}
-	return errors.Join(err, disk.Remove(k.path("analyze")))
-}
-
 // report adds the failure of the operator's command to l.
 func (k *upgradeKeeper) report(l *cluster.Local) {
 	if failure := k.failure.Load(); failure != nil {

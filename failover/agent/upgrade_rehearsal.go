@@ -37,6 +37,9 @@ type rehearsal struct {
 // rehearsal and starts another in the background.
 func (a *Agent) Rehearse(request cluster.UpgradeRequest) cluster.Rehearsal {
 	k := &a.upgrade
+	if request.After {
+		return k.analysis()
+	}
 	h, err := k.host(request.Version, nil)
 	if err == nil {
 		err = h.CheckCurrent(a.Paths())

@@ -42,6 +42,8 @@ type UpgradeRequest struct {
 	ID        string `json:"id"`
 	Version   int    `json:"version"`
 	LoseSlots bool   `json:"lose_slots,omitempty"`
+	// After asks the new primary for the analysis of its tables that follows the commit, instead of a rehearsal.
+	After bool `json:"after,omitempty"`
 }
 
 // Rehearsal is the progress or the result of an UpgradeRequest on one host.
@@ -52,6 +54,8 @@ type Rehearsal struct {
 	// Pause is how long the conversion of the schema has taken. Only the primary's host has it, and Notes.
 	Pause time.Duration `json:"pause,omitempty"`
 	Notes []string      `json:"notes,omitempty"`
+	// Remaining is the work that the upgrade leaves to the operator.
+	Remaining []string `json:"remaining,omitempty"`
 }
 
 // Upgrading returns the upgrade that is in progress or is being rolled back, or nil if there is none.

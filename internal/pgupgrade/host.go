@@ -113,12 +113,10 @@ func (h *Host) verify(ctx context.Context, s server) (systemID uint64, timeline 
 		if _, err := fmt.Sscan(rows[0][0], &id, &timeline); err != nil {
 			return err
 		}
-		if systemID = uint64(id); h.To >= keepsStatistics {
-			return nil
+		if systemID = uint64(id); h.To < keepsStatistics {
+			s.sample(ctx)
 		}
-		// This is the first stage of vacuumdb --analyze-in-stages, which cannot be run alone.
-		return s.run(ctx, []string{"PGOPTIONS=-c default_statistics_target=1 -c vacuum_cost_delay=0"},
-			"vacuumdb", "--all", "--analyze-only", "--quiet", "--jobs", strconv.Itoa(runtime.NumCPU()))
+		return nil
 	})
 	return systemID, timeline, err
 }
@@ -159,15 +157,6 @@ func (h *Host) Install() error {
 		return nil
 	}
 	return move(h.work(), h.New.Data)
-}
-
-// Analyze completes the planner's statistics on the live server of the new version.
-func (h *Host) Analyze(ctx context.Context) error {
-	args := []string{"--all", "--analyze-only", "--quiet", "-h", h.Live.Host, "-p", fmt.Sprint(h.Live.Port)}
-	if h.To >= keepsStatistics {
-		args = append(args, "--missing-stats-only") // pg_upgrade omits extended statistics.
-	}
-	return server{h.New, h, h.To}.run(ctx, []string{"PGOPTIONS=-c statement_timeout=0"}, "vacuumdb", args...)
 }
 
 // move renames a file or directory within its parent, durably.

@@ -42,7 +42,7 @@ func (s server) in(data string) server {
 func (s server) run(ctx context.Context, env []string, program string, args ...string) error {
 	err := run.Command{
 		Args: append([]string{filepath.Join(s.Bin, program)}, args...), Dir: s.h.Dir, Timeout: programTimeout, EndWithParent: true,
-		Env: slices.Concat(s.h.Env, []string{"PGHOST=" + s.h.Dir, fmt.Sprint("PGPORT=", privatePort), "PGUSER=" + s.h.Live.User}, env),
+		Env: slices.Concat(s.h.Env, []string{"PGHOST=" + s.h.Dir, fmt.Sprint("PGPORT=", privatePort), "PGUSER=" + s.h.Live.User, sessionVariable(s.h.From)}, env),
 	}.Run(ctx)
 	if err != nil {
 		return fmt.Errorf("%s: %w", program, err)
@@ -118,37 +118,29 @@ func (s server) while(ctx context.Context, f func() error) error {
 	if err := f(); err != nil {
 		return err // The caller of the Host's method stops the server.
 	}
-	return s.run(ctx, nil, "pg_ctl", "stop", "-s", "-w", "-t", wait, "-D", s.Data, "-m", "fast")
+	if err := s.run(ctx, nil, "pg_ctl", "stop", "-s", "-w", "-t", wait, "-D", s.Data, "-m", "fast"); err != nil {
+		return fmt.Errorf("PostgreSQL %d has not shut down in order: %w", s.version, err)
+	}
+	return nil
 }
 
-// query runs SQL in a database of the running private server, and returns the rows of the last statement.
-func (s server) query(ctx context.Context, sql string) ([][]string, error) {
+// connection returns the superuser's connection to the running private server.
+func (s server) connection() (*pgconn.Config, error) {
 	cfg, err := libpq.ParseConfig(fmt.Sprintf("host=%s port=%d dbname=postgres", s.h.Dir, privatePort))
 	if err != nil {
 		return nil, err
 	}
 	cfg.User, cfg.RuntimeParams = s.h.Live.User, s.h.Live.RuntimeParams
-	return query(ctx, cfg, sql)
+	return withSession(cfg, s.version), nil
 }
 
-func query(ctx context.Context, cfg *pgconn.Config, sql string) (rows [][]string, err error) {
-	conn, err := pgconn.ConnectConfig(ctx, cfg)
+// query runs SQL on the running private server, and returns the rows of the last statement.
+func (s server) query(ctx context.Context, sql string) ([][]string, error) {
+	cfg, err := s.connection()
 	if err != nil {
 		return nil, err
 	}
-	defer conn.Close(ctx)
-	results, err := conn.Exec(ctx, sql).ReadAll()
-	if err != nil {
-		return nil, err
-	}
-	for _, values := range results[len(results)-1].Rows {
-		row := make([]string, len(values))
-		for i, value := range values {
-			row[i] = string(value)
-		}
-		rows = append(rows, row)
-	}
-	return rows, nil
+	return query(ctx, cfg, sql)
 }
 
 // errorLine matches the lines of a log that explain a failure. A server logs a wrong setting with the severity LOG.

@@ -90,5 +90,8 @@ func (c *console) printUpgradePlan(plan pcp.UpgradePlan) error {
 	for _, note := range plan.Notes {
 		text += printable(note) + "\n"
 	}
+	for _, work := range plan.Remaining {
+		text += "To do afterward: " + printable(work) + "\n"
+	}
 	return c.print(text + "\n")
 }

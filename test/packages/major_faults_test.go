@@ -28,10 +28,12 @@ const (
 	committed = "upgraded to PostgreSQL"
 )
 
-// poison makes the analysis of a table fail on PostgreSQL 17, which a rehearsal without rows cannot notice. An upgrade that
+// poison kills PostgreSQL 17 when it analyzes a table, which a rehearsal without rows cannot notice. An upgrade that
 // survives an interruption is thus rolled back at its very end, and the cluster can be used again.
-const poison = `CREATE FUNCTION poison(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
-	IF current_setting('server_version_num')::int >= 170000 THEN PERFORM pg_sleep(3); RAISE 'poisoned'; END IF; RETURN n; END $$;
+const poison = `CREATE FUNCTION die() RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+	COPY (SELECT WHERE false) TO PROGRAM 'sleep 3; kill -9 $(head -n 1 postmaster.pid); sleep 1; kill -9 $PPID'; END $$;
+	CREATE FUNCTION poison(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+	IF current_setting('server_version_num')::int >= 170000 THEN PERFORM public.die(); END IF; RETURN n; END $$;
 	CREATE TABLE poisoned AS SELECT 1 n; CREATE INDEX ON poisoned (poison(n))`
 
 // TestMajorInterrupted kills each party of an upgrade in each phase. One version must remain, with every acknowledged row.
@@ -55,7 +57,7 @@ func TestMajorInterrupted(t *testing.T) {
 			t.Errorf("the primary is %s after failures of pg_upgrade, want %s again", now, primary)
 		}
 		attempt(17, theCommand, phases[0])
-		s.contains("the history", s.hosts["h3"].run("pgproxy history -o json"), "rolled back", "poisoned")
+		s.contains("the history", s.hosts["h3"].run("pgproxy history -o json"), "rolled back", "has not shut down in order")
 		s.hosts[primary].run("test -e /var/lib/postgresql/15/main.pgproxy-rollback-*/PG_VERSION")
 		if len(w.failures()) > 0 {
 			t.Errorf("the writer got errors during rollbacks: %v", w.failures())
