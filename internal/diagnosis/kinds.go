@@ -85,7 +85,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "impostor", Public: public.Always("an unknown server streams with the slot or the name of a standby " + public.Hidden),
-		Meaning: "An [unknown server](replication-details.md#standby-identity) streams with a standby's name or slot.",
+		Meaning: "An [unknown server](replication.md#standby-identity) streams with a standby's name or slot.",
 		Remedy:  "Stop that server, or give it its own name and slot.",
 		Alert:   Alert{Level: "warning", Summary: "An unknown server streams from $backend with the slot or the name of a standby"},
 	},
@@ -243,7 +243,7 @@ var Kinds = []Kind{
 	{
 		Name: "wal_given_up", Public: public.Name,
 		Text:    "%s has given up the WAL for this standby, because its disk was running out of space; the standby will need the archive or a rebuild",
-		Meaning: "The primary has [given up the WAL](replication-details.md#replication-slots) that it kept for an absent or lagging standby, so that its disk does not fill.",
+		Meaning: "The primary has [given up the WAL](replication.md#replication-slots) that it kept for an absent or lagging standby, so that its disk does not fill.",
 		Remedy:  "Bring the standby back. If `restore_command` does not supply the WAL, its agent rebuilds it.",
 		Alert:   Alert{Level: "warning", Summary: "The primary has given up the WAL for $backend"},
 	},
