@@ -1,6 +1,6 @@
 // Package inputlimit limits the memory, time and error output that reading a configuration file can cause. It
 // has limits on the file's size, its included files, its regular expressions and the number of reported
-// errors. docs/configuration.md lists all limits.
+// errors. docs/configuration.md lists the main limits.
 package inputlimit
 
 import (
