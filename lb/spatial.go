@@ -6,8 +6,9 @@ import (
 )
 
 // Some IMMUTABLE functions of PostGIS, such as ST_Transform and ST_AsGeoJSON, look up a coordinate system in the table
-// spatial_ref_sys. A plan keeps the result of such a lookup only if the arguments are constants. A statement therefore
-// has no factFolds if it passes a column of a table to each lookup.
+// spatial_ref_sys. This file calls them lookups. If the arguments of a lookup are constants, the planner runs it and
+// keeps the result in the plan, where it can become outdated. If a statement passes a table's column to each lookup,
+// the planner cannot do that, so the statement does not get factFolds.
 
 const spatialRefSys = "spatial_ref_sys"
 

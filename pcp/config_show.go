@@ -29,7 +29,8 @@ type SharedValue struct {
 	Key string `json:"key"`
 	// Value is "(hidden)" if it may contain a secret and the request has not come through the Unix socket.
 	Value string `json:"value"`
-	// Overrides has, for each member whose own value has no effect, the path of its auth.hba_file or else "pgproxy.yaml".
+	// Overrides maps each member that has its own value, which the shared value overrides, to the file with that
+	// value. The file is the path of auth.hba_file for the client rules, and "pgproxy.yaml" otherwise.
 	Overrides    map[string]string `json:"overrides,omitempty"`
 	NeedsRestart []string          `json:"needs_restart,omitempty"`
 	Rejected     []string          `json:"rejected,omitempty"`     // the agent has undone the value

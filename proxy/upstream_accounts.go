@@ -19,7 +19,9 @@ type lineage struct {
 	address  string
 	systemID uint64
 	timeline uint32
-	started  int64 // a primary that has restarted may have been restored from a snapshot
+	// started is the server's start time. A restart counts as a new lineage, because the server may have been
+	// restored from a snapshot.
+	started int64
 }
 
 // followLineage checks the role and the database of all sessions on each new or restarted primary, until ctx is

@@ -63,7 +63,8 @@ func (f *fencer) cancel() {
 	f.w.partner.fenceError.Store(nil)
 }
 
-// confirmed passes the result of a finished run to the rules. It reports whether the host has been switched off.
+// confirmed reports whether the fence agent has switched the partner's host off. If a run of the agent has just
+// ended, confirmed first records its result in f and in f.rules.
 func (f *fencer) confirmed() bool {
 	r := f.run
 	if r == nil {

@@ -42,7 +42,8 @@ func (k *upgradeKeeper) path(name string) string {
 	return filepath.Join(pgupgrade.Directory(k.a.deps.DataDir), name)
 }
 
-// load applies a switch of the version that an earlier process has made.
+// load reads the plan of an upgrade. If an earlier run of pgproxy has switched the server to the new major version,
+// load makes the agent use that version's paths, because pgproxy.yaml may still have the old ones.
 func (k *upgradeKeeper) load() error {
 	p, err := pgupgrade.ReadPlan(k.a.deps.DataDir)
 	k.a.server.UsePaths(p.Current(k.a.cfg.Paths()))

@@ -72,7 +72,8 @@ func Recorded(s *cluster.State, now time.Time) []Finding {
 	return recorded(&Snapshot{State: s, Now: now})
 }
 
-// found completes f, which names a kind and its subject, from the row of that kind.
+// found returns f with Note, Text and Public filled in from the entry of Kinds for f.Kind. The texts include
+// detail.
 func found(f Finding, detail string) Finding {
 	k := kindOf(f.Kind)
 	f.Note = k.Severity == Note

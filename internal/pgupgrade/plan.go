@@ -57,7 +57,8 @@ func ReadPlan(dataDir string) (*Plan, error) {
 	if err == nil {
 		err = json.Unmarshal(text, p)
 	}
-	if err == nil { // Root reads the file too, although the user postgres can write it.
+	if err == nil {
+		// The user postgres can write this file, and commands that run as root act on its paths, so check them.
 		err = p.CheckPaths()
 	}
 	if err != nil {

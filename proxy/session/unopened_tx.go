@@ -88,8 +88,9 @@ func (x *exchange) activeWithoutServer() bool {
 	return x.hasUnopenedTx() || x.txOnStandby.mayWrite || x.txMoving() || x.cold.unopened.answeredLast
 }
 
-// deferBegin answers the BEGIN at the start of the queued batch, and returns true if it has done so. The rest of the
-// batch must be its Sync, or reads that run alone. base is the client input that starts with the queued messages.
+// deferBegin answers the BEGIN at the start of the queued batch without sending it to a server, and reports whether
+// it has done so. It does so only if the BEGIN ends the batch, or is followed only by reads that need no transaction
+// on a server. base is the client input that starts with the queued messages.
 func (c *Core) deferBegin(base []byte) bool {
 	n := controlLen(c.input.queued, base)
 	if n == 0 || !c.input.queued[n-1].beginsBalanced || c.input.batch.kind != batchBegins {
