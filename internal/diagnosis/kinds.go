@@ -317,7 +317,7 @@ var Kinds = []Kind{
 	{
 		Name:    "archive_backlog",
 		Meaning: "WAL from before the last change of the primary has been waiting for the archive for 45 s.",
-		Remedy:  "Correct the error in the message.",
+		Remedy:  "Correct the error in the message. See [Archive problems](backups.md#archive-problems).",
 		Alert:   Alert{Level: "warning", For: "5m", Summary: "$backend has WAL of an earlier timeline that is not archived"},
 	},
 	{
