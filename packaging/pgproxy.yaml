@@ -3,8 +3,8 @@
 # The package contains no configuration file, because no default would be right. The service can start after the operator
 # has written /etc/pgproxy/pgproxy.yaml, and upgrades never prompt about a modified file.
 #
-# The package creates no user. The service runs as postgres, which PostgreSQL's packages create. systemd creates
-# /var/lib/pgproxy and /run/pgproxy as the unit specifies.
+# The package creates no user. The service runs as postgres, which PostgreSQL's packages create, or as the user that
+# pgproxy init or join puts into a drop-in. systemd creates /var/lib/pgproxy and /run/pgproxy as the unit specifies.
 name: pgproxy
 arch: ${PACKAGE_ARCH}
 platform: linux
@@ -27,8 +27,8 @@ contents:
   - {src: bin/pgproxy-pcp, dst: /usr/bin/pgproxy-pcp, file_info: {mode: 0755}}
   - {src: pgproxy.service, dst: /usr/lib/systemd/system/pgproxy.service, file_info: {mode: 0644}}
   - {src: pgproxy-disk.service, dst: /usr/lib/systemd/system/pgproxy-disk.service, file_info: {mode: 0644}}
-  # This directory holds pgproxy.yaml and the secret files, which belong to postgres and have mode 0600. The directory
-  # belongs to root, because pgproxy-disk rejects a file that other users could replace.
+  # This directory holds pgproxy.yaml and the secret files, which belong to the service's user and have mode 0600.
+  # The directory belongs to root, because pgproxy-disk rejects a file that other users could replace.
   - {dst: /etc/pgproxy, type: dir, file_info: {mode: 0755}}
   - {src: man/pgproxy.1.gz, dst: /usr/share/man/man1/pgproxy.1.gz, file_info: {mode: 0644}}
   - {src: pgproxy.1.gz, dst: /usr/share/man/man1/pgproxy-pcp.1.gz, type: symlink}

@@ -33,8 +33,8 @@ if [ ! -e /etc/pgproxy/pgproxy.yaml ]; then
 	echo "pgproxy: to add this host to a cluster, run the command that pgproxy token prints on a member"
 	echo "pgproxy: or write /etc/pgproxy/pgproxy.yaml, then run: sudo systemctl enable --now pgproxy"
 fi
-if ! getent passwd postgres >/dev/null; then
-	echo "pgproxy: the service runs as the user postgres, which does not exist. Install PostgreSQL, or create the user:"
+if ! getent passwd postgres >/dev/null && ! grep -qs '^User=' /etc/systemd/system/pgproxy.service.d/*.conf; then
+	echo "pgproxy: the service runs as the user postgres, which does not exist. pgproxy init and join take care of that. Without them, run:"
 	echo "    sudo useradd -r postgres"
 fi
 

@@ -20,6 +20,7 @@ fi
 if [ "$1" != purge ]; then
 	exit 0
 fi
+data=$(sed -n 's/^ *data_directory: *"\{0,1\}\([^"]*\).*/\1/p' /etc/pgproxy/pgproxy.yaml 2>/dev/null | head -n 1)
 for dir in /etc/pgproxy /var/lib/pgproxy /var/lib/pgproxy-shared; do
 	if [ ! -d "$dir" ]; then
 		continue
@@ -27,7 +28,7 @@ for dir in /etc/pgproxy /var/lib/pgproxy /var/lib/pgproxy-shared; do
 	# Never remove a PostgreSQL data directory, even though none should be here.
 	if [ -n "$(find "$dir" -name PG_VERSION -print -quit)" ]; then
 		echo "pgproxy: not removing $dir, because it contains a PostgreSQL data directory"
-	elif grep -qs "passfile=$dir/" /var/lib/postgresql/*/*/postgresql.auto.conf; then
+	elif grep -qs "passfile=$dir/" /var/lib/postgresql/*/*/postgresql.auto.conf "$data/postgresql.auto.conf"; then
 		echo "pgproxy: not removing $dir, because a standby on this host uses a password file in it"
 	else
 		rm -rf "$dir"

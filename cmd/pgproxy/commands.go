@@ -19,6 +19,7 @@ func commands() []*cobra.Command {
 		newKeygenCommand(),
 		newJoinCommand(),
 		newLeaveCommand(),
+		newServerCommand(),
 		newDiskCommand(),
 		newFencePeerCommand(),
 		newUnfencePeerCommand(),

@@ -31,7 +31,8 @@ a standby keeps its own settings and HBA rules.
 
 It never deletes a data directory. It stops and renames the unused cluster that PostgreSQL's
 package has created, and refuses a cluster that may contain user data. A witness needs no
-PostgreSQL.
+PostgreSQL. A host with your own build needs only its programs and its user; see --data-directory,
+--bin-directory and --os-user.
 
 To replace a host that is lost, join with its name. After an interruption, run the same command
 again. A host outside the subnet of a virtual IP never holds that address.`,
@@ -70,7 +71,7 @@ again. A host outside the subnet of a virtual IP never holds that address.`,
 }
 
 func checkJoinFlags(c *setup.Join, given func(flag string) bool) error {
-	for _, flag := range []string{"weight", "failover-priority", "synchronous", "data-directory", "postgresql-conf", "bin-directory"} {
+	for _, flag := range []string{"weight", "failover-priority", "synchronous", "data-directory", "postgresql-conf", "bin-directory", "unit", "os-user", "superuser"} {
 		if c.Role.Witness && given(flag) {
 			return fmt.Errorf("--%s cannot be combined with --witness, because a witness has no server", flag)
 		}

@@ -76,6 +76,7 @@ type Preview struct {
 	// Earlier releases do not send the remaining fields.
 	MemberAddresses []string `json:"member_addresses,omitempty"` // all addresses of Member, in its order of preference
 	ClientVIPs      []string `json:"client_vips,omitempty"`      // those of Member's virtual IPs at which clients reach pgproxy
+	OSUser          string   `json:"os_user,omitempty"`          // operating system user that Member runs as
 	TwoHosts        string   `json:"two_hosts,omitempty"`        // value of watchdog.two_hosts
 	Strict          bool     `json:"strict,omitempty"`           // failover.synchronous is strict
 	HBABlock        bool     `json:"hba_block,omitempty"`        // the primary's pg_hba.conf has pgproxy's block

@@ -84,15 +84,20 @@ func ApplicationName(conninfo string) string {
 	return name
 }
 
-var sslCert = regexp.MustCompile(`(?:^|\s)sslcert\s*=\s*('(?:[^'\\]|\\.)*'|\S+)`)
+var keywordValue = regexp.MustCompile(`(\w+)\s*=\s*('(?:[^'\\]|\\.)*'|\S+)`)
+
+// Value returns the value of a keyword in a keyword/value connection string, or "" if it has none.
+func Value(conninfo, keyword string) (value string) {
+	for _, m := range keywordValue.FindAllStringSubmatch(conninfo, -1) {
+		if m[1] == keyword {
+			value = unquote(m[2])
+		}
+	}
+	return value
+}
 
 // ClientCertificate returns the value of sslcert in a keyword/value connection string, or "" if it has none.
-func ClientCertificate(conninfo string) (path string) {
-	for _, m := range sslCert.FindAllStringSubmatch(conninfo, -1) {
-		path = unquote(m[1])
-	}
-	return path
-}
+func ClientCertificate(conninfo string) (path string) { return Value(conninfo, "sslcert") }
 
 var receiverName = regexp.MustCompile(`(?:^| )(fallback_)?application_name=(.*?)(?: [a-z_]+=|$)`)
 

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net"
 	"os"
+	"os/user"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -72,6 +73,9 @@ func describeRules(f invite.File, p *invite.Preview) {
 func (m *member) offerPlace(p *invite.Preview) {
 	c := m.running()
 	p.MemberAddresses, p.TwoHosts, p.Strict = c.Member().Addresses(), m.cfg.Watchdog.TwoHosts, c.Failover.Synchronous == "strict"
+	if account, err := user.Current(); err == nil {
+		p.OSUser = account.Username
+	}
 	for i, b := range p.Backends {
 		p.Backends[i].ReplicationAddress = m.replicationAddress(b.Name)
 	}

@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
@@ -13,17 +14,24 @@ import (
 // Drop-ins apply in the order of their names, and this one must be the last.
 func NoRestartFile(unit string) string { return "/etc/systemd/system/" + unit + ".d/zz-pgproxy.conf" }
 
-// serverGroup matches the control group of a system service for PostgreSQL in /proc/PID/cgroup. A server in any other
-// service, such as cron.service, is not that service's main process.
-var serverGroup = regexp.MustCompile(`(?m):/system\.slice/(?:[^/\n]+\.slice/)*(postgres[^/\n]*\.service)$`)
+// serviceGroup matches the control group of a system service in /proc/PID/cgroup.
+var serviceGroup = regexp.MustCompile(`(?m):/system\.slice/(?:[^/\n]+\.slice/)*([^/\n]+\.service)$`)
 
-// ServerUnit returns PostgreSQL's own systemd unit if the server of a data directory is running in one, and
-// otherwise "". root is "/" except in tests. It does not ask systemd, because that needs D-Bus or root.
-func ServerUnit(root, dataDirectory string) string {
+// ServerService returns the system service in which the server of a data directory is running, or "". That may be any
+// service, such as cron.service. root is "/" except in tests. It does not ask systemd, because that needs D-Bus or root.
+func ServerService(root, dataDirectory string) string {
 	lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(dataDirectory)) // A stopped server is in no unit.
 	groups, _ := os.ReadFile(filepath.Join(root, "proc", strconv.Itoa(lock.PID), "cgroup"))
-	if m := serverGroup.FindSubmatch(groups); m != nil {
+	if m := serviceGroup.FindSubmatch(groups); m != nil {
 		return string(m[1])
+	}
+	return ""
+}
+
+// ServerUnit is like ServerService, but returns only a service that is named after PostgreSQL.
+func ServerUnit(root, dataDirectory string) string {
+	if unit := ServerService(root, dataDirectory); strings.HasPrefix(unit, "postgres") {
+		return unit
 	}
 	return ""
 }

@@ -219,7 +219,7 @@ func (a *access) blockStep(ctx context.Context, block string) (Step, error) {
 // checkEditable returns an error if the agent could not replace the server's HBA file.
 func checkEditable(ctx context.Context, s *Server, file string) error {
 	if dir := filepath.Dir(resolved(file)); exists(dir) && !s.canWrite(ctx, dir) {
-		return fmt.Errorf("pgproxy keeps the members' addresses in %s current, so the user postgres must be able to write to %s", file, dir)
+		return fmt.Errorf("pgproxy keeps the members' addresses in %s current, so the user %s must be able to write to %s", file, s.User, dir)
 	}
 	return nil
 }

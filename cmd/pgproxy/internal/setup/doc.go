@@ -4,5 +4,5 @@
 // confirmation and runs the steps in order. The process can be killed at any time, so every step must be safe to
 // repeat, and the inspection must accept every state that an interrupted run can leave.
 //
-// The commands run as root. They run PostgreSQL's programs as the user postgres.
+// The commands run as root. They run PostgreSQL's programs as the owner of the data directory.
 package setup

@@ -14,8 +14,9 @@ import (
 
 // packaging/postremove.sh removes these files too, and each member.NoRestartFile.
 const (
-	serviceDropIn = "/etc/systemd/system/pgproxy.service.d/pg_hba.conf"
-	reloadDropIn  = "/etc/systemd/system/postgresql.service.d/pgproxy.conf"
+	serviceDropIn    = "/etc/systemd/system/pgproxy.service.d/pg_hba.conf"
+	layoutDropInFile = "/etc/systemd/system/pgproxy.service.d/zz-pgproxy.conf"
+	reloadDropIn     = "/etc/systemd/system/postgresql.service.d/pgproxy.conf"
 )
 
 // reloadAll makes Debian's postgresql.service reload every running cluster. By itself, it reaches only those that
@@ -45,34 +46,64 @@ func writableDirectories(dataDirectory, hbaFile string) (all []string) {
 	return all
 }
 
-// noRestart keeps systemd from restarting a server that has crashed. PGDG's unit would otherwise start a replaced
-// primary as a primary. The unit can still be started, for example by agent.start_command.
-const noRestart = `# Written by pgproxy. Only pgproxy may restart the server, because another host may have become the primary.
+// noRestart returns the drop-in that keeps systemd from restarting a server that has crashed. PGDG's unit would otherwise
+// start a replaced primary as a primary. The unit can still be started, for example by agent.start_command. Its runtime
+// directory stays, because that may be the socket directory.
+func (s *Server) noRestart() string {
+	return "# Written by pgproxy for the server in " + strconv.Quote(s.DataDirectory) + `.
+# Only pgproxy may restart the server, because another host may have become the primary.
 [Service]
 Restart=no
 RestartForceExitStatus=
+RuntimeDirectoryPreserve=yes
 `
+}
+
+// layoutDropIn returns the drop-in that adapts pgproxy.service to an own build. Its purpose is "" if none is needed.
+func (s *Server) layoutDropIn() dropIn {
+	var purposes []string
+	text := "# Written by pgproxy. These settings depend on this host's PostgreSQL server.\n[Unit]\n"
+	own := slices.DeleteFunc(s.units(), packageUnit.MatchString)
+	if len(own) > 0 {
+		text, purposes = text+"After="+strings.Join(own, " ")+"\n", append(purposes, "stop before "+strings.Join(own, " and "))
+	}
+	if text += "[Service]\n"; s.User != packageUser {
+		text, purposes = text+"User="+s.User+"\nGroup=\n", append(purposes, "run as the user "+s.User)
+	}
+	// A boot empties /run. The packages create their directory again, but the operator's disabled unit does not.
+	packaged := len(glob("/", "usr/lib/tmpfiles.d/postgresql*.conf")) > 0
+	for _, dir := range slices.Compact(append([]string{s.SocketDirectory}, s.sockets...)) {
+		if below := strings.TrimPrefix(filepath.Clean(dir), "/var"); strings.HasPrefix(below, "/run/") && (!packaged || below != "/run/postgresql") {
+			text += `ExecStartPre=+/bin/sh -c 'test -d "$$0" || install -d -o "$$1" "$$0"' ` + unitWord(dir) + " " + s.User + "\n"
+			purposes = append(purposes, "create "+dir)
+		}
+	}
+	if len(purposes) == 0 {
+		return dropIn{}
+	}
+	return dropIn{layoutDropInFile, text, "make pgproxy.service " + strings.Join(purposes, ", and ")}
+}
+
+// unitWord quotes a value for a unit file.
+func unitWord(value string) string { return strconv.Quote(strings.ReplaceAll(value, "%", "%%")) }
 
 // A dropIn is a file that changes a systemd unit.
 type dropIn struct{ path, text, purpose string }
 
 func (d dropIn) installed() bool { return readText(d.path) == d.text }
 
-// units returns the systemd units that could start the server. It may be running in a unit of the operator's.
-func (s *Server) units() []string {
-	all := slices.Compact([]string{s.Unit, member.ServerUnit("/", s.DataDirectory)})
-	return slices.DeleteFunc(all, func(unit string) bool { return unit == "" })
-}
-
 // dropIns returns the files that HandOver writes.
 func (s *Server) dropIns(hbaFile string) (all []dropIn) {
 	for _, unit := range s.units() {
-		all = append(all, dropIn{member.NoRestartFile(unit), noRestart, "keep systemd from restarting " + unit})
+		all = append(all, dropIn{member.NoRestartFile(unit), s.noRestart(), "keep systemd from restarting " + unit})
+	}
+	if d := s.layoutDropIn(); d.purpose != "" {
+		all = append(all, d)
 	}
 	if dirs := writableDirectories(s.DataDirectory, hbaFile); len(dirs) > 0 {
 		text := "# Written by pgproxy. The agent edits pg_hba.conf, and rebuilds the data directory.\n[Service]\n"
 		for _, dir := range dirs {
-			text += "ReadWritePaths=" + strconv.Quote("-"+strings.ReplaceAll(dir, "%", "%%")) + "\n"
+			text += "ReadWritePaths=" + unitWord("-"+dir) + "\n"
 		}
 		all = append(all, dropIn{serviceDropIn, text, "let the service write to " + strings.Join(dirs, " and ")})
 	}
@@ -111,7 +142,7 @@ func (s *Server) HandOver(hbaFile string) Step {
 
 // removeDropIns removes the files that HandOver has written.
 func removeDropIns(ctx context.Context) error {
-	for _, path := range append(glob("/", member.NoRestartFile("*")), serviceDropIn, reloadDropIn) {
+	for _, path := range append(glob("/", member.NoRestartFile("*")), serviceDropIn, layoutDropInFile, reloadDropIn) {
 		if err := ignoreMissing(os.Remove(path)); err != nil {
 			return err
 		}

@@ -1,6 +1,8 @@
 package setup
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -15,6 +17,46 @@ func TestWritableDirectories(t *testing.T) {
 	} {
 		if got := strings.Join(writableDirectories(c.data, c.hba), " "); got != c.want {
 			t.Errorf("writableDirectories(%q, %q) = %q, want %q", c.data, c.hba, got, c.want)
+		}
+	}
+}
+
+func TestLayoutDropIn(t *testing.T) {
+	if d := (&Server{User: "postgres", Unit: "postgresql-17.service", SocketDirectory: "/tmp"}).layoutDropIn(); d != (dropIn{}) {
+		t.Errorf("layoutDropIn for a package = %q, want none", d)
+	}
+	d := (&Server{User: "dbadmin", Unit: "engine.service", SocketDirectory: "/tmp", sockets: []string{"/tmp", "/run/engine"}}).layoutDropIn()
+	for _, want := range []string{"\nAfter=engine.service\n[Service]\nUser=dbadmin\nGroup=\n", `' "/run/engine" dbadmin` + "\n"} {
+		if !strings.Contains(d.text, want) || strings.Contains(d.text, "/tmp") {
+			t.Errorf("layoutDropIn = %q, want it to contain %q and not /tmp", d.text, want)
+		}
+	}
+}
+
+// TestHandOverDisablesOwnUnit covers a Debian cluster that an operator's own unit starts.
+func TestHandOverDisablesOwnUnit(t *testing.T) {
+	dir := hostWith(t, map[string]string{"start.conf": "auto\n", "systemctl": "#!/bin/sh\necho \"$@\" >>\"$0.log\"\n"})
+	if err := os.Chmod(filepath.Join(dir, "systemctl"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir)
+	s := &Server{Unit: "engine.service", otherUnits: []string{"postgresql@15-main.service"}, StartFile: filepath.Join(dir, "start.conf"), User: "postgres"}
+	plan := strings.Join(s.HandOver("").Details, "\n")
+	for _, want := range []string{"systemctl disable engine.service", "keep systemd from restarting engine.service"} {
+		if !strings.Contains(plan, want) {
+			t.Errorf("the plan is %q, want it to contain %q", plan, want)
+		}
+	}
+	err := s.DisableAtBoot().Do(t.Context())
+	if got, want := readText(filepath.Join(dir, "systemctl.log"))+readText(s.StartFile), "disable engine.service postgresql@15-main.service\nmanual\n"; err != nil || got != want {
+		t.Errorf("DisableAtBoot = %v with the commands and start.conf %q, want %q", err, got, want)
+	}
+}
+
+func TestRestartAdvice(t *testing.T) {
+	for path, want := range map[string]bool{serviceDropIn: true, layoutDropInFile: true, reloadDropIn: false} {
+		if got := restartAdvice([]dropIn{{path: path, text: "new"}}); strings.Contains(got, "systemctl restart pgproxy") != want {
+			t.Errorf("restartAdvice for %s = %q, want advice: %t", path, got, want)
 		}
 	}
 }

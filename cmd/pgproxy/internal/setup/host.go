@@ -31,17 +31,22 @@ const (
 	lockFile = "/run/pgproxy-setup.lock"
 )
 
-// serviceUser is the operating system user of both pgproxy and PostgreSQL.
-const serviceUser = "postgres"
-
-// Lock checks that the process runs as root on a host with systemd, and keeps a second init, join or leave from
-// running at the same time. Call it before inspecting the host. The lock also ends with the process.
-func Lock() (unlock func(), err error) {
+// checkHost returns an error unless the process runs as root on a host with systemd.
+func checkHost() error {
 	if os.Geteuid() != 0 {
-		return nil, errors.New("this command must run as root; use sudo")
+		return errors.New("this command must run as root; use sudo")
 	}
 	if !exists("/run/systemd/system") {
-		return nil, errors.New(`this command needs systemd; see installation-by-hand.md`)
+		return errors.New(`this command needs systemd; see installation-by-hand.md`)
+	}
+	return nil
+}
+
+// Lock calls checkHost, and keeps a second init, join or leave from running at the same time. Call it before
+// inspecting the host. The lock also ends with the process.
+func Lock() (unlock func(), err error) {
+	if err := checkHost(); err != nil {
+		return nil, err
 	}
 	f, err := os.OpenFile(lockFile, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -56,17 +61,6 @@ func Lock() (unlock func(), err error) {
 
 // An Owner is an operating system user and its group. The zero value is root.
 type Owner struct{ UID, GID int }
-
-// ServiceOwner returns the user postgres. It asks getent, because the user may come from a directory service.
-func ServiceOwner(ctx context.Context) (Owner, error) {
-	entry, err := execute(exec.CommandContext(ctx, "getent", "passwd", serviceUser))
-	if fields := strings.Split(entry, ":"); err == nil && len(fields) > 3 {
-		uid, uidErr := strconv.Atoi(fields[2])
-		gid, gidErr := strconv.Atoi(fields[3])
-		return Owner{uid, gid}, errors.Join(uidErr, gidErr)
-	}
-	return Owner{}, errors.New("the user postgres does not exist; install PostgreSQL first, or see installation.md if it runs as another user")
-}
 
 // Command returns a command that runs as this user, with untranslated messages. It is killed when this process
 // ends, so that it cannot overlap with a repeated run.
@@ -151,4 +145,10 @@ func exists(path string) bool {
 // Systemctl runs systemctl and returns its output.
 func Systemctl(ctx context.Context, args ...string) (string, error) {
 	return execute(exec.CommandContext(ctx, "systemctl", args...))
+}
+
+// unitProperty returns a property of a systemd unit, or "" if the unit is unknown.
+func unitProperty(ctx context.Context, unit, name string) string {
+	value, _ := Systemctl(ctx, "show", "--property="+name, "--value", unit)
+	return value
 }

@@ -24,7 +24,7 @@ const initHeader = member.WrittenBy + "init. This file describes only this host;
 
 // derivedKeys lists the keys that init chooses unless the operator has set them. A repeated init does not compare
 // them, because they depend on the running server or on the release.
-var derivedKeys = []string{"auth.hba_file", "listen.tls.cert_file", "listen.tls.key_file", "listen.tls.client_ca_file", "watchdog.two_hosts"}
+var derivedKeys = []string{"agent.log_file", "auth.hba_file", "listen.tls.cert_file", "listen.tls.key_file", "listen.tls.client_ca_file", "watchdog.two_hosts"}
 
 // reservedKeys lists the keys that the operator's file must not have, with the advice for each.
 var reservedKeys = [][2]string{
@@ -35,7 +35,7 @@ var reservedKeys = [][2]string{
 	{"agent.data_directory", "use --data-directory"},
 	{"agent.config_file", "use --postgresql-conf"},
 	{"agent.bin_directory", "use --bin-directory"},
-	{"agent.connect", "pgproxy init finds the server's socket"},
+	{"agent.connect", "pgproxy init finds the server's socket; use --superuser for the role"},
 	{"agent.storage", "set up a DRBD disk by hand, as drbd.md describes"},
 	{"agent.replication.user", "use --replication-user"},
 	{"agent.replication.password_file", "pgproxy init writes that file"},
@@ -166,7 +166,11 @@ func (c *Init) configuration(h firstHost, s *Server, given givenKeys) (mapping, 
 
 // agentKeys returns the keys of the section agent that describe the server.
 func (s *Server) agentKeys() mapping {
-	return mapping{}.with("data_directory", s.DataDirectory).with("config_file", s.ConfigFile).with("bin_directory", s.BinDirectory).with("connect", s.Connect())
+	keys := mapping{}.with("data_directory", s.DataDirectory).with("config_file", s.ConfigFile).with("bin_directory", s.BinDirectory).with("connect", s.Connect())
+	if s.LogFile != "" && s.StartFile == "" { // The agent finds the log of a Debian cluster itself.
+		keys = keys.with("log_file", s.LogFile)
+	}
+	return keys
 }
 
 // checkFiles checks the files that a configuration refers to with the rights of the service, and returns the warnings

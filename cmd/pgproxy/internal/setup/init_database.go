@@ -55,7 +55,7 @@ const serverStateQuery = `SELECT json_build_object(
 
 func inspectServer(ctx context.Context, s *Server) (found serverState, err error) {
 	if err := s.Query(ctx, "postgres", serverStateQuery, &found); err != nil {
-		return found, fmt.Errorf("connect to PostgreSQL: %w\npgproxy needs the superuser postgres, the database postgres, and the line \"local all postgres peer\" in pg_hba.conf", err)
+		return found, fmt.Errorf("connect to PostgreSQL: %w\n%s", err, s.loginAdvice())
 	}
 	if other := found.Settings["data_directory"]; !pgproc.SameFile(other, s.DataDirectory) {
 		return found, fmt.Errorf("the server on port %d has the data directory %s, not %s; check --data-directory", s.Port, other, s.DataDirectory)

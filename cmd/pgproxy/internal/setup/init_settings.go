@@ -3,6 +3,7 @@ package setup
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -99,7 +100,9 @@ func settingSteps(ctx context.Context, s *Server, found serverState) (steps []St
 
 // restart restarts the server. It prefers systemd, which finishes the restart even if this process is killed.
 func (s *Server) restart(ctx context.Context) (err error) {
-	if _, inactive := Systemctl(ctx, "is-active", s.Unit); s.Unit != "" && inactive == nil {
+	if s.Unit == "" {
+		err = during(ctx, "PostgreSQL is restarting", func() error { return s.restartAsBefore(ctx) })
+	} else if _, inactive := Systemctl(ctx, "is-active", s.Unit); inactive == nil {
 		err = during(ctx, "systemd is restarting "+s.Unit, func() error { _, err := Systemctl(ctx, "restart", s.Unit); return err })
 	} else {
 		err = s.Stop(ctx)
@@ -108,4 +111,16 @@ func (s *Server) restart(ctx context.Context) (err error) {
 		return err
 	}
 	return s.Start(ctx)
+}
+
+// restartAsBefore restarts a server without a unit. It keeps the options and the environment, which no file records.
+func (s *Server) restartAsBefore(ctx context.Context) error {
+	cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "pg_ctl"), "restart", "-D", s.DataDirectory, "-m", "fast", "-t", "3600", "-l", s.startLog())
+	if environment, err := execute(s.Owner.Command(ctx, "cat", s.processFile("environ"))); err == nil {
+		cmd.Env = strings.FieldsFunc(environment, func(r rune) bool { return r == 0 })
+	}
+	if _, err := execute(cmd); err != nil {
+		return fmt.Errorf("%w; see %s", err, s.startLog())
+	}
+	return nil
 }

@@ -62,7 +62,7 @@ func TestDescribeHost(t *testing.T) {
 }
 
 func TestInitConfigurationKeepsValues(t *testing.T) {
-	server := &Server{DataDirectory: "/srv/my data: #1", ConfigFile: "/srv/pg.conf", BinDirectory: "/opt/bin", SocketDirectory: "/run/a b", Port: 5433}
+	server := &Server{DataDirectory: "/srv/my data: #1", ConfigFile: "/srv/pg.conf", BinDirectory: "/opt/bin", SocketDirectory: "/run/a b", Port: 5433, Superuser: "postgres"}
 	for _, name := range []string{"h1", "007", "null", "1e3", "True"} {
 		c := Init{MonitorUser: "pgproxy", ReplicationUser: "repl", Synchronous: true}
 		file, _, err := c.configuration(firstHost{name: name, address: netip.MustParseAddr("::1")}, server, givenKeys{})
@@ -134,7 +134,7 @@ vip: [{address: 10.78.0.100, role: replication}, {address: 10.77.0.100, check: [
 			host, err = c.describeHost(networks, given.keys)
 		}
 		if err == nil {
-			_, cfg, err = c.configuration(host, &Server{DataDirectory: "/d", ConfigFile: "/c", BinDirectory: "/b", SocketDirectory: "/s", Port: 5432}, given)
+			_, cfg, err = c.configuration(host, &Server{DataDirectory: "/d", ConfigFile: "/c", BinDirectory: "/b", SocketDirectory: "/s", Port: 5432, Superuser: "postgres"}, given)
 		}
 		if wantError(t, text, err, want); err != nil || want != "" {
 			continue

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -42,7 +43,7 @@ func (c *Update) Run(ctx context.Context) error {
 		c.Printf("This host has no server, so there is nothing to update.\n")
 		return nil
 	}
-	s, err := FindServer(ctx, ServerFlags{DataDirectory: cfg.Agent.DataDirectory, ConfigFile: cfg.Agent.ConfigFile, BinDirectory: cfg.Agent.BinDirectory})
+	s, err := ConfiguredServer(ctx, cfg)
 	if err != nil {
 		return err
 	}
@@ -55,6 +56,7 @@ func (c *Update) Run(ctx context.Context) error {
 		return err
 	}
 	var plan Plan
+	var restart string
 	switch byInit := strings.HasPrefix(readText(ConfigFile), member.WrittenBy); {
 	case a.earlier.Found() || byInit && a.usesServerCertificate():
 		if plan, err = updatePlan(ctx, a); err != nil {
@@ -63,6 +65,7 @@ func (c *Update) Run(ctx context.Context) error {
 	case byInit && cfg.Failover.Mode == failover.ModeManaged && slices.ContainsFunc(s.dropIns(a.file), func(d dropIn) bool { return !d.installed() }):
 		plan.Heading = "pgproxy init --update will change the systemd units of " + cfg.Name + ". It restarts nothing."
 		plan.Add(s.HandOver(a.file))
+		restart = restartAdvice(s.dropIns(a.file))
 	default:
 		// An interrupted run may have written the drop-ins without loading them.
 		if !c.DryRun {
@@ -76,8 +79,16 @@ func (c *Update) Run(ctx context.Context) error {
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err
 	}
-	c.Printf("\n%s is up to date. Run the same command on each other host that has a server.\n", cfg.Name)
+	c.Printf("\n%s is up to date. Run the same command on each other host that has a server.\n%s", cfg.Name, restart)
 	return nil
+}
+
+// restartAdvice returns a line for the operator if one of the drop-ins is going to change pgproxy's own service.
+func restartAdvice(all []dropIn) string {
+	if slices.ContainsFunc(all, func(d dropIn) bool { return filepath.Dir(d.path) == filepath.Dir(serviceDropIn) && !d.installed() }) {
+		return "The changes to pgproxy.service apply only after its next start. Run this on one host at a time: sudo systemctl restart pgproxy\n"
+	}
+	return ""
 }
 
 func updatePlan(ctx context.Context, a *access) (Plan, error) {

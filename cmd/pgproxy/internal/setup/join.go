@@ -190,10 +190,10 @@ func (j *joining) inspectHost(ctx context.Context) (err error) {
 	}
 	j.owner = s.Owner
 	if port, err := strconv.Atoi(j.progress.Settings["port"]); err == nil && j.progress.Unused == s.DataDirectory && isEmptyDirectory(s.DataDirectory) {
-		first, _, _ := strings.Cut(j.progress.Settings["unix_socket_directories"], ",")
-		s.Port, s.SocketDirectory = port, strings.TrimSpace(first)
+		s.sockets = splitDirectories(j.progress.Settings["unix_socket_directories"])
+		s.Port, s.SocketDirectory = port, s.sockets[0]
 	}
-	if h.agent = s.agentKeys(); s.LogFile != "" {
+	if h.agent = s.agentKeys(); s.StartFile != "" {
 		h.agent = h.agent.with("log_file", s.LogFile)
 	}
 	if j.progress.Adopted = s.isStandby(); j.progress.Adopted {
@@ -240,6 +240,10 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 		if !exists(f.Path) {
 			return nil, nil, fmt.Errorf("%s of %s is valid only for that host; install one for this host as %s", f.Key, p.Member, f.Path)
 		}
+	}
+	if s := j.server; s != nil && !j.progress.Adopted && p.OSUser != "" && p.OSUser != s.User {
+		return nil, nil, fmt.Errorf("the server of %s runs as the user %s, and its rules for local logins will apply here, but this host's would run as %s; "+
+			"create that user, and name it with --os-user", p.Member, p.OSUser, s.User)
 	}
 	if notes, err = j.checkLogins(ctx, p); err != nil || j.server == nil {
 		return p, notes, err
@@ -300,8 +304,8 @@ func (j *joining) preparation(ctx context.Context) (Plan, error) {
 	} else if j.server != nil {
 		plan.Add(j.serverSteps(p)...)
 	} else if _, err := ServiceOwner(ctx); err != nil {
-		plan.Add(Step{Title: "Create the system user postgres, as which the service runs", Do: func(ctx context.Context) error {
-			_, err := execute(exec.CommandContext(ctx, "useradd", "--system", "--user-group", "--home-dir", "/var/lib/postgresql", "--no-create-home", serviceUser))
+		plan.Add(Step{Title: "Create the system user " + serviceUser(ctx) + ", as which the service runs", Do: func(ctx context.Context) error {
+			_, err := execute(exec.CommandContext(ctx, "useradd", "--system", "--user-group", "--home-dir", "/var/lib/postgresql", "--no-create-home", serviceUser(ctx)))
 			return err
 		}})
 	}

@@ -115,7 +115,7 @@ func checkRoom(ctx context.Context, s *Server, needs invite.Needs) (inPlace bool
 	}
 	for dir, size := range needs.Tablespaces {
 		if dir = resolved(dir); !isEmptyDirectory(dir) || !s.canWrite(ctx, dir) && (exists(dir) || !s.canWrite(ctx, filepath.Dir(dir))) {
-			return false, fmt.Errorf("the primary has a tablespace in %s; on this host, that must be an empty directory that belongs to the user postgres", dir)
+			return false, fmt.Errorf("the primary has a tablespace in %s; on this host, that must be an empty directory that belongs to the user %s", dir, s.User)
 		}
 		add(dir, size)
 	}
@@ -145,7 +145,7 @@ func checkLocales(ctx context.Context, locales ...string) error {
 		cmd := exec.CommandContext(ctx, "locale", "charmap")
 		cmd.Env = []string{"LC_ALL=" + name}
 		if out, _ := cmd.CombinedOutput(); strings.Contains(string(out), "Cannot set LC_") {
-			return fmt.Errorf("the primary uses the locale %s, which this host lacks; install it, for example with dpkg-reconfigure locales", strconv.Quote(name))
+			return fmt.Errorf("the primary uses the locale %s, which this host lacks; install it, for example with dpkg-reconfigure locales or from a glibc-langpack package", strconv.Quote(name))
 		}
 	}
 	return nil

@@ -98,7 +98,7 @@ func checkUnusedCatalogs(query func(database string) (string, error)) error {
 func checkUnusedCopy(ctx context.Context, s *Server) error {
 	dir := resolved(s.DataDirectory) + ".pgproxy-inspect"
 	if !s.canWrite(ctx, filepath.Dir(dir)) {
-		return errors.New("it cannot be examined while its server is stopped, because the user postgres cannot make a copy next to it")
+		return fmt.Errorf("it cannot be examined while its server is stopped, because the user %s cannot make a copy next to it", s.User)
 	}
 	defer os.RemoveAll(dir)
 	const script = `rm -rf "$2" && cp -RL "$1" "$2" && cd "$2" && rm -f postmaster.pid postgresql.conf postgresql.auto.conf && touch postgresql.conf && chmod 700 .`

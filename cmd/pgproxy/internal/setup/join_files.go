@@ -49,6 +49,11 @@ func (j *joining) prepareFiles(ctx context.Context, o *invite.Offer) error {
 	if err := j.checkSource(o, theirs.Config); err != nil {
 		return err
 	}
+	if j.server != nil && j.adopted == nil { // The copy of the primary has the cluster's roles.
+		copied := *j.server
+		copied.Superuser = superuserIn(theirs.Config.Agent.Connect, copied.User)
+		j.host.agent = j.host.agent.with("connect", copied.Connect())
+	}
 	file, err := j.host.configuration(text, theirs.Config)
 	if err != nil {
 		return err
@@ -193,15 +198,15 @@ func readServerFile(ctx context.Context, conn *pgconn.PgConn, name string) ([]by
 // writePostgres installs PostgreSQL's configuration. The files for the data directory go to the agent, which puts
 // them into the base backup.
 func (j *joining) writePostgres(context.Context) error {
-	// A former witness has the directory already, but installing PostgreSQL may have given postgres another ID.
+	// A former witness has the directory already, but installing PostgreSQL may have changed the user or its ID.
 	if err := errors.Join(makeOwnedDirectory(StateDirectory, j.owner, 0o700), os.Chown(StateDirectory, j.owner.UID, j.owner.GID)); err != nil {
 		return err
 	}
-	// The other member chooses the paths, so they get no more than the rights of the user postgres.
+	// The other member chooses the paths, so they get no more than the rights of the server's user.
 	return explainPermission(j.owner.As(j.writePostgresFiles))
 }
 
-// explainPermission adds advice to an error about a file of the cluster that the user postgres may not write.
+// explainPermission adds advice to an error about a file of the cluster that the server's user may not write.
 func explainPermission(err error) error {
 	if errors.Is(err, fs.ErrPermission) {
 		return fmt.Errorf("%w; copy this file or directory from another host yourself, and repeat the command", err)
@@ -265,8 +270,10 @@ func replaceFile(path string, content []byte, owner Owner, mode, directoryMode f
 // writeConfig installs pgproxy.yaml and the files that it refers to. It keeps an existing file outside pgproxy's
 // directory, such as the system's list of certificate authorities.
 func (j *joining) writeConfig(ctx context.Context) (err error) {
-	if j.owner, err = ServiceOwner(ctx); err != nil {
-		return err
+	if j.server == nil {
+		if j.owner, err = ServiceOwner(ctx); err != nil {
+			return err
+		}
 	}
 	if err := forgetShared(StateDirectory); err != nil {
 		return err

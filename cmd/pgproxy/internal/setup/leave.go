@@ -35,7 +35,6 @@ type leaving struct {
 	*Leave
 	cfg    *configs.Config
 	server *Server // nil if the host has none
-	owner  Owner
 }
 
 // ownBackend returns the entry of this host's server in backends, or a zero value.
@@ -92,9 +91,6 @@ func (l *leaving) inspectHost(ctx context.Context, path string) (err error) {
 	if l.cfg, err = readOwnConfig(path); err != nil {
 		return err
 	}
-	if l.owner, err = ServiceOwner(ctx); err != nil {
-		return err
-	}
 	a := l.cfg.Agent
 	switch {
 	case a == nil:
@@ -102,7 +98,7 @@ func (l *leaving) inspectHost(ctx context.Context, path string) (err error) {
 	case a.Storage != nil || l.cfg.Failover.Mode != "managed":
 		return errors.New(`pgproxy leave does not handle a DRBD disk, or a server that another tool manages; see "Remove a dead host" in administration.md`)
 	}
-	l.server, err = FindServer(ctx, ServerFlags{DataDirectory: a.DataDirectory, ConfigFile: a.ConfigFile, BinDirectory: a.BinDirectory})
+	l.server, err = ConfiguredServer(ctx, l.cfg)
 	return err
 }
 
@@ -148,9 +144,9 @@ func (l *leaving) retireData() Step {
 		if err := l.stopServer().Do(ctx); err != nil || isMountPoint(data) {
 			return err
 		}
-		err := setAside(l.server.DataDirectory, afterLeave, l.owner)
+		err := setAside(l.server.DataDirectory, afterLeave, l.server.Owner)
 		if errors.Is(err, fs.ErrPermission) {
-			l.Printf("The user postgres may not rename %s. It can start only as a standby; move it away before this host joins again.\n", data)
+			l.Printf("The user %s may not rename %s. It can start only as a standby; move it away before this host joins again.\n", l.server.User, data)
 			return nil
 		}
 		return err

@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/failover/agent"
@@ -15,34 +18,42 @@ import (
 	"github.com/pgproxy/pgproxy/internal/shellquote"
 )
 
-// A Server is the PostgreSQL server on this host. Its data directory may be empty or missing.
+// A Server describes the layout of PostgreSQL on this host: that of Debian, PGDG or Red Hat, or of an own build. Only
+// FindServer and ConfiguredServer know these layouts. The data directory may be empty or missing.
 type Server struct {
+	BinDirectory    string
+	Version         int // major version of the programs in BinDirectory
 	DataDirectory   string
 	ConfigFile      string // postgresql.conf
-	BinDirectory    string
+	LogFile         string // receives the server's standard error; empty if that goes to the journal or is unknown
 	SocketDirectory string
 	Port            int
-	Version         int    // major version of the programs in BinDirectory
-	Unit            string // systemd unit of the distribution; empty if there is none
+	Unit            string // systemd unit that starts the server; empty if there is none
 	StartFile       string // Debian's start.conf; empty in other layouts
-	LogFile         string // Debian's server log; empty in other layouts
-	Owner           Owner
+	User            string // operating system user of both the server and pgproxy
+	Owner           Owner  // the IDs of User
+	Superuser       string // role with which User logs in through the socket
+
+	otherUnits []string // further units that could start the server
+	sockets    []string // unix_socket_directories in the configuration files
 }
 
 // Connect returns the value of agent.connect for the server.
 func (s *Server) Connect() string {
-	host := s.SocketDirectory
-	if strings.ContainsAny(host, ` '\`) {
-		host = quoteConninfo(host)
+	word := func(value string) string {
+		if strings.ContainsAny(value, ` '\`) {
+			return quoteConninfo(value)
+		}
+		return value
 	}
-	return fmt.Sprintf("host=%s port=%d user=%s", host, s.Port, serviceUser)
+	return fmt.Sprintf("host=%s port=%d user=%s", word(s.SocketDirectory), s.Port, word(s.Superuser))
 }
 
 func quoteConninfo(value string) string {
 	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value) + "'"
 }
 
-// Program runs a program of BinDirectory as the user postgres, and returns its output.
+// Program runs a program of BinDirectory as User, and returns its output.
 func (s *Server) Program(ctx context.Context, name string, args ...string) (string, error) {
 	return execute(s.Owner.Command(ctx, filepath.Join(s.BinDirectory, name), args...))
 }
@@ -54,8 +65,8 @@ const sessionOptions = "-c search_path=pg_catalog,pg_temp -c default_transaction
 	"-c log_min_duration_statement=-1 -c log_min_duration_sample=-1 -c log_transaction_sample_rate=0 " +
 	"-c log_min_error_statement=panic"
 
-// SQL runs a script as the superuser postgres and returns the rows, with "|" between the columns. It stops at
-// the first error. It uses psql, because peer authentication requires a process of the user postgres.
+// SQL runs a script as Superuser and returns the rows, with "|" between the columns. It stops at
+// the first error. It uses psql, because peer authentication requires a process of User.
 func (s *Server) SQL(ctx context.Context, database, script string) (string, error) {
 	cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "psql"), "-XAtqw", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse",
 		"-d", s.Connect()+" connect_timeout=10 client_encoding=UTF8 dbname="+quoteConninfo(database))
@@ -96,7 +107,7 @@ func (s *Server) checkPrograms() (err error) {
 	return err
 }
 
-// canWrite reports whether the user postgres can create files in a directory.
+// canWrite reports whether User can create files in a directory.
 func (s *Server) canWrite(ctx context.Context, dir string) bool {
 	_, err := execute(s.Owner.Command(ctx, "test", "-w", dir))
 	return err == nil
@@ -127,16 +138,45 @@ func (s *Server) Start(ctx context.Context) (err error) {
 		// The unit can be active although its server has stopped.
 		err = during(ctx, "systemd is starting "+s.Unit, func() error { _, err := Systemctl(ctx, "restart", s.Unit); return err })
 	case !s.Running(ctx):
-		_, err = s.Program(ctx, "pg_ctl", "start", "-D", s.DataDirectory, "-W", "-o", "-c config_file="+shellquote.Word(s.ConfigFile),
-			"-l", filepath.Join(s.DataDirectory, "startup.log"))
+		_, err = s.Program(ctx, "pg_ctl", "start", "-D", s.DataDirectory, "-W", "-o", s.startOptions(ctx), "-l", s.startLog())
 	}
 	if err != nil {
 		return err
 	}
-	return Await(ctx, serviceTimeout, func(ctx context.Context) error {
+	return s.awaitLogin(ctx)
+}
+
+// startOptions returns the options of a server that starts without a unit. They include the port and the socket
+// directory if the files have other values, because an earlier start had those on its command line.
+func (s *Server) startOptions(ctx context.Context) string {
+	options := "-c config_file=" + shellquote.Word(s.ConfigFile)
+	if port, _ := s.Setting(ctx, "port"); port != strconv.Itoa(s.Port) {
+		options += " -p " + strconv.Itoa(s.Port)
+	}
+	if !slices.ContainsFunc(s.sockets, func(dir string) bool { return pgproc.SameFile(dir, s.SocketDirectory) }) {
+		options += " -k " + shellquote.Word(s.SocketDirectory)
+	}
+	return options
+}
+
+// startLog returns the log file of a server that starts without a unit.
+func (s *Server) startLog() string {
+	return cmp.Or(s.LogFile, filepath.Join(s.DataDirectory, "startup.log"))
+}
+
+// awaitLogin waits until the server accepts connections.
+func (s *Server) awaitLogin(ctx context.Context) error {
+	err := Await(ctx, serviceTimeout, func(ctx context.Context) error {
 		_, err := s.SQL(ctx, "postgres", "SELECT 1")
 		return err
 	})
+	switch {
+	case err == nil:
+		return nil
+	case s.Unit != "" && s.LogFile == "":
+		return fmt.Errorf("PostgreSQL is %w; see journalctl -u %s", err, s.Unit)
+	}
+	return fmt.Errorf("PostgreSQL is %w; see %s", err, s.startLog())
 }
 
 var autoStart = regexp.MustCompile(`(?m)^[ \t]*auto\b`)
@@ -150,12 +190,12 @@ func (s *Server) DisableAtBoot() Step {
 		step.Details = []string{"set " + s.StartFile + " to manual"}
 	}
 	for _, unit := range units {
-		if s.StartFile == "" || unit != s.Unit {
+		if !strings.HasPrefix(unit, "postgresql@") || s.StartFile == "" {
 			step.Details = append(step.Details, "systemctl disable "+unit)
 		}
 	}
 	if len(step.Details) == 0 {
-		step.Details = []string{"no known systemd unit starts this server; if one of yours does, disable it and set Restart=no yourself"}
+		step.Details = []string{"no known systemd unit starts this server; if one of yours does, name it with --unit"}
 	}
 	step.Do = func(ctx context.Context) (err error) {
 		if s.StartFile != "" {

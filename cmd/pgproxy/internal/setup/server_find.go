@@ -14,6 +14,8 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
@@ -23,6 +25,9 @@ type ServerFlags struct {
 	DataDirectory string
 	ConfigFile    string
 	BinDirectory  string
+	Unit          string
+	User          string
+	Superuser     string
 
 	IgnoreManagers bool // see checkManagers
 }
@@ -31,7 +36,10 @@ type ServerFlags struct {
 func (f *ServerFlags) AddFlags(flags *pflag.FlagSet) {
 	flags.StringVar(&f.DataDirectory, "data-directory", "", "PostgreSQL's data directory; needed if this host has several, or one in an unusual place")
 	flags.StringVar(&f.ConfigFile, "postgresql-conf", "", "path of postgresql.conf, if it is neither in Debian's place nor in the data directory")
-	flags.StringVar(&f.BinDirectory, "bin-directory", "", "directory of PostgreSQL's programs, if they are not from a Debian, PGDG or Red Hat package")
+	flags.StringVar(&f.BinDirectory, "bin-directory", "", "directory of PostgreSQL's programs, if neither a package, a unit nor the server's last start shows it")
+	flags.StringVar(&f.Unit, "unit", "", "your own systemd unit that starts the server, if the plan does not name it")
+	flags.StringVar(&f.User, "os-user", "", "operating system user of the server and of pgproxy; the default is the owner of the data directory")
+	flags.StringVar(&f.Superuser, "superuser", "", "superuser with which that user logs in to the local server; the default is postgres or the one from initdb")
 	flags.BoolVar(&f.IgnoreManagers, "ignore-managers", false, "continue although the service of Pacemaker, Patroni or another cluster manager is enabled or active")
 }
 
@@ -41,7 +49,10 @@ func FindServer(ctx context.Context, f ServerFlags) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.Owner, err = ServiceOwner(ctx); err != nil {
+	if err := s.findUnits(ctx, f.Unit); err != nil {
+		return nil, err
+	}
+	if err := s.findUser(ctx, f.User); err != nil {
 		return nil, err
 	}
 	version, err := s.Program(ctx, "postgres", "--version")
@@ -52,22 +63,46 @@ func FindServer(ctx context.Context, f ServerFlags) (*Server, error) {
 		return nil, fmt.Errorf("%s has %q, but pgproxy needs PostgreSQL 13 or later", s.BinDirectory, version)
 	}
 	s.findSocket(ctx)
-	if s.unitRunsOtherServer(ctx) {
-		s.Unit = ""
+	s.findLog(ctx)
+	if s.Superuser = f.Superuser; s.Superuser == "" {
+		s.findSuperuser(ctx)
 	}
 	return s, nil
 }
 
-// unitRunsOtherServer reports whether the main process of Unit is not the postmaster of DataDirectory. The unit's
-// files may have changed since it was started, or may name the directory in a way that FindServer does not follow.
-func (s *Server) unitRunsOtherServer(ctx context.Context) bool {
-	if s.Unit == "" {
-		return false
+// ConfiguredServer returns the server of a host that has been set up. cfg must have the section agent.
+func ConfiguredServer(ctx context.Context, cfg *configs.Config) (*Server, error) {
+	a := cfg.Agent
+	s, err := FindServer(ctx, ServerFlags{DataDirectory: a.DataDirectory, ConfigFile: a.ConfigFile, BinDirectory: a.BinDirectory, Superuser: superuserIn(a.Connect, serviceUser(ctx))})
+	if err != nil {
+		return nil, err
 	}
-	text, _ := Systemctl(ctx, "show", "--property=MainPID", "--value", s.Unit) // An unknown unit runs nothing.
-	pid, _ := strconv.Atoi(text)
-	lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory))
-	return pid != 0 && pid != lock.PID
+	if host := libpq.Value(a.Connect, "host"); filepath.IsAbs(host) {
+		s.SocketDirectory = host
+	}
+	port, _ := strconv.Atoi(libpq.Value(a.Connect, "port"))
+	s.Port, s.LogFile = cmp.Or(port, s.Port), cmp.Or(a.LogFile, s.LogFile)
+	return s, nil
+}
+
+// superuserIn returns the role with which an agent that runs as user logs in, given its agent.connect.
+func superuserIn(connect, user string) string { return cmp.Or(libpq.Value(connect, "user"), user) }
+
+// processFile returns the path of a file that describes the postmaster. Root may lack the capability to read it.
+func (s *Server) processFile(name string) string {
+	lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory)) // No process has the ID 0.
+	return filepath.Join("/proc", strconv.Itoa(lock.PID), name)
+}
+
+// findLog sets LogFile to the file of pg_ctl's option -l, if the server is running with one.
+func (s *Server) findLog(ctx context.Context) {
+	if s.LogFile != "" || !s.Running(ctx) {
+		return
+	}
+	file, _ := execute(s.Owner.Command(ctx, "readlink", s.processFile("fd/2"))) // The log then stays unknown.
+	if info, err := os.Stat(file); err == nil && info.Mode().IsRegular() {
+		s.LogFile = file
+	}
 }
 
 // dataVariable matches PGDATA in systemd's list of variables, which quotes an entry with special characters.
@@ -75,8 +110,7 @@ var dataVariable = regexp.MustCompile(`(?:^| )(?:PGDATA=(\S+)|"PGDATA=([^"]+)")`
 
 // unitDataDirectory returns the value of PGDATA in a unit and its drop-ins, or "" if it has none.
 func unitDataDirectory(ctx context.Context, unit string) string {
-	variables, _ := Systemctl(ctx, "show", "--property=Environment", "--value", unit) // An unknown unit has none.
-	if m := dataVariable.FindStringSubmatch(variables); m != nil {
+	if m := dataVariable.FindStringSubmatch(unitProperty(ctx, unit, "Environment")); m != nil {
 		return filepath.Clean(m[1] + m[2])
 	}
 	return ""
@@ -85,27 +119,32 @@ func unitDataDirectory(ctx context.Context, unit string) string {
 // findSocket sets the port and the socket directory. A running server has them in postmaster.pid. Without a data
 // directory, postgres -C fails and only postgresql.conf itself can be read.
 func (s *Server) findSocket(ctx context.Context) {
-	var port, directories string
-	if lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory)); lock.Port != 0 && s.Running(ctx) {
-		port, directories = strconv.Itoa(lock.Port), lock.SocketDirectory
-	} else if value, err := s.Setting(ctx, "port"); err == nil {
-		port = value
-		directories, _ = s.Setting(ctx, "unix_socket_directories") // The default below applies.
-	} else {
+	port, err := s.Setting(ctx, "port")
+	directories, _ := s.Setting(ctx, "unix_socket_directories") // It fails like the previous call.
+	if err != nil {
 		port, directories = settingIn(s.ConfigFile, "port"), settingIn(s.ConfigFile, "unix_socket_directories")
 	}
-	first, _, _ := strings.Cut(directories, ",")
-	number, _ := strconv.Atoi(strings.TrimSpace(port))
-	s.Port, s.SocketDirectory = cmp.Or(number, 5432), cmp.Or(strings.TrimSpace(first), defaultSocketDirectory("/"))
+	s.sockets = splitDirectories(directories)
+	s.Port, _ = strconv.Atoi(strings.TrimSpace(port))
+	s.SocketDirectory = s.sockets[0]
+	if lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory)); lock.Port != 0 && s.Running(ctx) {
+		s.Port, s.SocketDirectory = lock.Port, lock.SocketDirectory
+	}
+	if s.Port = cmp.Or(s.Port, 5432); s.SocketDirectory != "" {
+		return
+	}
+	// PostgreSQL's packages create the first directory. The second is the default of a build from source.
+	if s.SocketDirectory = "/var/run/postgresql"; !s.canWrite(ctx, s.SocketDirectory) {
+		s.SocketDirectory = "/tmp"
+	}
 }
 
-// defaultSocketDirectory returns the directory that PostgreSQL's packages create below root. Without it, it returns the
-// default of a build from source.
-func defaultSocketDirectory(root string) string {
-	if exists(filepath.Join(root, "var/run/postgresql")) {
-		return "/var/run/postgresql"
+// splitDirectories splits a value of unix_socket_directories. The result has at least one element.
+func splitDirectories(list string) (all []string) {
+	for dir := range strings.SplitSeq(list, ",") {
+		all = append(all, strings.Trim(dir, ` "`))
 	}
-	return "/tmp"
+	return all
 }
 
 // choose returns the one server below root that matches the flags. pgdata is like unitDataDirectory.
@@ -115,7 +154,7 @@ func (f ServerFlags) choose(root string, pgdata func(unit string) string) (*Serv
 			return nil, fmt.Errorf("%s is not an absolute path", path)
 		}
 	}
-	found := slices.Concat(debianServers(root), rpmServers(root, pgdata))
+	found := addOwnUnits(slices.Concat(debianServers(root), rpmServers(root, pgdata)), root, pgdata)
 	if f.DataDirectory != "" {
 		wanted := filepath.Clean(f.DataDirectory)
 		found = slices.DeleteFunc(found, func(s *Server) bool { return s.DataDirectory != wanted && !pgproc.SameFile(s.DataDirectory, wanted) })
@@ -180,10 +219,18 @@ func rpmServers(root string, pgdata func(unit string) string) (all []*Server) {
 	return all
 }
 
-// programsFor returns the packaged programs for a data directory, or "" if there is not exactly one choice.
+// programsFor returns the programs that have last started a data directory, or else the packaged ones. It returns ""
+// if there is not exactly one choice.
 func programsFor(root, dataDirectory string) string {
+	last, _, _ := strings.Cut(strings.TrimSpace(readText(filepath.Join(dataDirectory, "postmaster.opts"))), ` "`)
+	if last = filepath.Join(root, last); filepath.Base(last) == "postgres" && exists(last) {
+		return filepath.Dir(last)
+	}
 	version := cmp.Or(strings.TrimSpace(readText(filepath.Join(dataDirectory, "PG_VERSION"))), "*")
 	found := slices.Concat(glob(root, "usr/lib/postgresql/"+version+"/bin/postgres"), glob(root, "usr/pgsql-"+version+"/bin/postgres"))
+	if len(found) == 0 {
+		found = glob(root, "usr/bin/postgres")
+	}
 	if len(found) != 1 {
 		return ""
 	}

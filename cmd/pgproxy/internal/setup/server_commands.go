@@ -1,0 +1,124 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/shellquote"
+)
+
+// A LocalServer is the server that this host's pgproxy.yaml describes. It implements pgproxy server.
+type LocalServer struct {
+	*Server
+	cfg *configs.Config
+}
+
+// FindLocalServer reads pgproxy.yaml. It needs no running member.
+func FindLocalServer(ctx context.Context) (l LocalServer, err error) {
+	if err := checkHost(); err != nil {
+		return l, err
+	}
+	switch l.cfg, err = readOwnConfig(ConfigFile); {
+	case err != nil:
+		return l, err
+	case l.cfg.Agent == nil:
+		return l, errors.New("this host has no server that pgproxy manages")
+	case l.cfg.Agent.Storage != nil:
+		return l, errors.New("pgproxy server does not handle a server on a DRBD disk; see drbd.md")
+	}
+	l.Server, err = ConfiguredServer(ctx, l.cfg)
+	return l, err
+}
+
+// Start starts the server. A restored backup first gets the shared settings, because it may be older than they are.
+// Its recovery would pause at a raised limit, and its new timeline might not be archived.
+func (l LocalServer) Start(ctx context.Context, out io.Writer) error {
+	has := func(name string) bool { return exists(filepath.Join(l.DataDirectory, name)) }
+	if !has("PG_VERSION") {
+		return fmt.Errorf("%s has no database cluster", l.DataDirectory)
+	}
+	// The first start renames backup_label, so a value that the operator appends afterward stays in effect.
+	if has("recovery.signal") && has("backup_label") {
+		values, err := member.SharedValues(l.cfg)
+		if err != nil {
+			return err
+		}
+		if err := EditFile(filepath.Join(l.DataDirectory, autoConf), func(old string) string {
+			next, added := withShared(old, (&cluster.Shared{Values: values}).Settings())
+			for _, name := range added {
+				fmt.Fprintf(out, "adding the shared setting %s to %s\n", name, autoConf)
+			}
+			return next
+		}); err != nil {
+			return err
+		}
+	}
+	return l.Server.Start(ctx)
+}
+
+// withShared appends the settings that the text of a postgresql.auto.conf lacks, and returns their names. It keeps the
+// backup tool's restore_command.
+func withShared(text string, shared map[string]string) (next string, added []string) {
+	own := map[string]string{}
+	for line := range strings.Lines(text) {
+		name, value := pgconf.ParseLine(line)
+		own[name] = value
+	}
+	next = strings.TrimRight(text, "\n") + "\n"
+	for _, name := range slices.Sorted(maps.Keys(shared)) {
+		if value, set := own[name]; !set || value != shared[name] && name != "restore_command" {
+			next, added = next+pgconf.FormatLine(name, shared[name]), append(added, name)
+		}
+	}
+	return next, added
+}
+
+// Variables returns the layout as assignments for a shell.
+func (s *Server) Variables(ctx context.Context) string {
+	hba, err := s.Setting(ctx, "hba_file")
+	if err != nil { // There is no data directory.
+		hba = cmp.Or(settingIn(s.ConfigFile, "hba_file"), filepath.Join(filepath.Dir(s.ConfigFile), "pg_hba.conf"))
+	}
+	var text strings.Builder
+	for _, v := range [][2]string{
+		{"BIN", s.BinDirectory},
+		{"VERSION", strconv.Itoa(s.Version)},
+		{"DATA", s.DataDirectory},
+		{"CONF", s.ConfigFile},
+		{"HBA", hba},
+		{"LOG", s.LogFile},
+		{"SOCKET", s.SocketDirectory},
+		{"PORT", strconv.Itoa(s.Port)},
+		{"UNIT", s.Unit},
+		{"START_CONF", s.StartFile},
+		{"OS_USER", s.User},
+		{"SUPERUSER", s.Superuser},
+	} {
+		text.WriteString("PG_" + v[0] + "=" + shellquote.Word(v[1]) + "\n")
+	}
+	return text.String()
+}
+
+// Psql returns the command that runs psql for the operator, as Superuser and by default in the database postgres.
+func (s *Server) Psql(ctx context.Context, args []string) *exec.Cmd {
+	cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "psql"), args...)
+	cmd.Env = append(cmd.Env, "PGHOST="+s.SocketDirectory, "PGPORT="+strconv.Itoa(s.Port), "PGUSER="+s.Superuser, "PGDATABASE=postgres")
+	for _, name := range []string{"TERM", "LANG", "LC_ALL", "LC_CTYPE"} {
+		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
+	}
+	return cmd
+}

@@ -1,0 +1,95 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/internal/pgproc"
+)
+
+var (
+	// packageUnit matches the units of PostgreSQL's packages, which pgproxy.service is ordered after.
+	packageUnit = regexp.MustCompile(`^postgresql(-\d+|@.+)?\.service$`)
+	// serverCommand matches a line of a unit that starts a server, with the directory of the program and its arguments.
+	serverCommand = regexp.MustCompile(`(?m)^ExecStart=(/\S+)/(?:postgres|postmaster|pg_ctl)( .*)?$`)
+	// dataOption matches a path after the option -D.
+	dataOption = regexp.MustCompile(` (?:-D ?|--pgdata[= ])["']?(/[^\s"']+)`)
+)
+
+// addOwnUnits adds the operator's units below root to the servers that they start, or else adds their servers.
+func addOwnUnits(all []*Server, root string, pgdata func(unit string) string) []*Server {
+	for _, file := range slices.Concat(glob(root, "etc/systemd/system/*.service"), glob(root, "usr/lib/systemd/system/*.service"),
+		glob(root, "usr/local/lib/systemd/system/*.service")) {
+		unit, command := filepath.Base(file), serverCommand.FindStringSubmatch(readText(file))
+		if command == nil || strings.HasSuffix(unit, "@.service") || slices.ContainsFunc(all, func(s *Server) bool { return slices.Contains(s.units(), unit) }) {
+			continue
+		}
+		dir := pgdata(unit)
+		if m := dataOption.FindStringSubmatch(command[2]); m != nil {
+			dir = m[1]
+		}
+		if dir == "" {
+			continue
+		}
+		config := filepath.Join(root, dir, "postgresql.conf")
+		data := filepath.Clean(cmp.Or(settingIn(config, "data_directory"), filepath.Dir(config)))
+		if i := slices.IndexFunc(all, func(s *Server) bool { return resolved(s.DataDirectory) == resolved(data) }); i >= 0 {
+			all[i].otherUnits = append(all[i].otherUnits, unit)
+		} else {
+			all = append(all, &Server{DataDirectory: data, ConfigFile: config, BinDirectory: filepath.Join(root, command[1]), Unit: unit})
+		}
+	}
+	return all
+}
+
+// units returns the systemd units that could start the server. The first is Unit.
+func (s *Server) units() (all []string) {
+	for _, unit := range append([]string{s.Unit}, s.otherUnits...) {
+		if unit != "" && !slices.Contains(all, unit) {
+			all = append(all, unit)
+		}
+	}
+	return all
+}
+
+// findUnits completes the units that the files have shown. Unit becomes the given one, or else the one in which the
+// server is running.
+func (s *Server) findUnits(ctx context.Context, given string) error {
+	if given != "" {
+		if given = strings.TrimSuffix(given, ".service") + ".service"; given == "pgproxy.service" || unitProperty(ctx, given, "LoadState") != "loaded" {
+			return fmt.Errorf("--unit %s: want an installed systemd unit that starts PostgreSQL", given)
+		}
+	}
+	lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory)) // A stopped server has the ID 0.
+	postmaster := strconv.Itoa(lock.PID)
+	running := member.ServerService("/", s.DataDirectory)
+	if running != "" && running != member.ServerUnit("/", s.DataDirectory) && unitProperty(ctx, running, "MainPID") != postmaster {
+		running = "" // Another service, such as cron or pgproxy, has started the server.
+	}
+	// A unit may run another server, because its files have changed since, or name the directory in an unknown way.
+	known := slices.DeleteFunc(s.units(), func(unit string) bool {
+		return !slices.Contains([]string{"", "0", postmaster}, unitProperty(ctx, unit, "MainPID"))
+	})
+	s.Unit, s.otherUnits = cmp.Or(given, running), slices.Concat([]string{running}, known, s.guardedUnits("/"))
+	if all := s.units(); len(all) > 0 {
+		s.Unit = all[0]
+	}
+	return nil
+}
+
+// guardedUnits returns the units below root that HandOver has taken this server from.
+func (s *Server) guardedUnits(root string) (all []string) {
+	for _, file := range glob(root, member.NoRestartFile("*")) {
+		if readText(file) == s.noRestart() {
+			all = append(all, strings.TrimSuffix(filepath.Base(filepath.Dir(file)), ".d"))
+		}
+	}
+	return all
+}
