@@ -48,8 +48,9 @@ func (s *site) minorUpgrade() {
 	}
 	upgrade("h2")
 	upgrade("h3")
-	s.hosts["h1"].follow("", p.step(3))
+	s.hosts["h1"].follow("", p.step(2))
 	upgrade("h1")
+	s.hosts["h1"].follow("", p.step(4, "restart", "restart --yes"))
 	s.each(func(m *machine) {
 		m.awaitOutput("dpkg-query -W postgresql-15", `\+next$`)
 		// The link ends in "(deleted)" if the server still runs the old binary.
