@@ -21,8 +21,8 @@ cannot reach. On the others, stop pgproxy, but leave a standby running. A takeov
 member or primary is running can result in two primaries.
 
 The command refuses while another server responds as a primary or has more WAL, and names that
-server. Otherwise it shows what may be lost and asks for confirmation. Without a terminal it requires
---yes, which states that no other member runs. If acknowledged commits may be lost, it also
+server. Otherwise it shows what may be lost and asks for confirmation. Without a terminal it
+requires --yes, which states that no other member runs. If acknowledged commits may be lost, it also
 requires --accept-loss. It keeps the cluster state and the history, promotes this host's server if
 necessary, and returns when the primary accepts commits. With failover.synchronous: strict,
 commits stop waiting for a standby until one returns.
