@@ -25,8 +25,11 @@ const (
 	// startWatchTime is how long the agent watches a starting server. A slower start, such as a long crash
 	// recovery, continues in the background and is tracked by inspections.
 	startWatchTime = 5 * time.Second
-	// pidFileTimeout is how long a new postmaster may take to write postmaster.pid.
+	// pidFileTimeout is how long a postmaster may take to write postmaster.pid after agent.start_command has returned.
 	pidFileTimeout = 5 * time.Second
+	// pgCtlTimeout is the same limit for a postmaster that pg_ctl starts. It can be long, because pg_ctl exits as soon
+	// as the postmaster does.
+	pgCtlTimeout = time.Minute
 )
 
 // ConfigurationError means that the server failed to start because of its configuration, so a rebuild would
@@ -83,7 +86,10 @@ func (s *Server) Start(ctx context.Context) error {
 	// housekeeping does this too.
 	defer func() { _ = ForgetOwnOptions(dir) }()
 	// seen is true once the postmaster has been seen or pg_ctl has exited.
-	began, seen := time.Now(), false
+	began, seen, limit := time.Now(), false, pidFileTimeout
+	if ended != nil {
+		limit = pgCtlTimeout
+	}
 	// A canceled start returns only when the postmaster can be found or will not appear. Otherwise the next step
 	// would take the server for stopped while pg_ctl starts it.
 	return poll.Until(context.WithoutCancel(ctx), func() (bool, error) {
@@ -98,7 +104,7 @@ func (s *Server) Start(ctx context.Context) error {
 		switch alive := pid != 0; {
 		case err != nil:
 			return false, err
-		case !alive && !seen && time.Since(began) <= pidFileTimeout:
+		case !alive && !seen && time.Since(began) <= limit:
 			return false, nil
 		case ctx.Err() != nil:
 			return false, ctx.Err()
@@ -135,7 +141,7 @@ func (s *Server) launch(ctx context.Context) (ended <-chan struct{}, err error) 
 	if err != nil {
 		return nil, err
 	}
-	args := []string{"start", "-w", "-t", fmt.Sprint(int(startWatchTime.Seconds())), "-s", "-D", s.Paths().Data, "-l", s.logFile()}
+	args := []string{"start", "-w", "-t", fmt.Sprint(int(pgCtlTimeout.Seconds())), "-s", "-D", s.Paths().Data, "-l", s.logFile()}
 	args = append(args, host.Control...)
 	options := slices.Concat(s.ConfigOption(), host.Options)
 	if raised := s.configuredShortages(ctx, options).Options(); len(raised) > 0 {
