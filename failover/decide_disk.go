@@ -60,6 +60,8 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	back := min(lost, p.in.Reports[old.Agent].Up)
 	hung := p.views[old.Name].finding.verdict == verdictHung && back == lost
 	switch {
+	case p.whyFullDiskStays(old) != "":
+		return p.whyFullDiskStays(old)
 	case p.agentReport(old) != nil && !hung && !p.agentReport(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
 		return "it is being started again on the same host"
 	case p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.leftBehind(old) && lost < p.in.StartWait:
@@ -69,6 +71,28 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 		return ""
 	}
 	return p.whyNoTakeover(other)
+}
+
+// whyFullDiskStays returns the reason why the server stays on b although it is down, or "" unless the cause is a full
+// DRBD disk. An operator can override that by choosing a standby.
+func (p *pass) whyFullDiskStays(b *cluster.Backend) string {
+	switch l := p.agentReport(b); {
+	case l == nil || !l.RecentlyFull || p.fallbackStandby() != nil:
+		return ""
+	case l.Storage != "":
+		return l.Storage + ", and the other host would get the same disk"
+	}
+	return "it is being started again on the same host"
+}
+
+// sharedDiskStillFull reports whether the primary's DRBD disk is full and no client writes. A write probe proves nothing
+// then, because it fits into the space that crash recovery has freed.
+func (p *pass) sharedDiskStillFull() bool {
+	if !p.state.OnDisk(p.state.Primary) {
+		return false
+	}
+	l := p.agentReport(p.state.Backend(p.state.Primary))
+	return l != nil && l.RecentlyFull && l.Storage != "" && !p.clientsWrite()
 }
 
 // fallbackStandby returns the streaming standby that an operator has chosen, with promote --accept-loss, to
@@ -187,6 +211,11 @@ func (p *pass) abandonDiskCandidate(o *cluster.Operation) {
 	b := p.state.Backend(o.Candidate)
 	l := p.agentReport(b)
 	if p.timeInPhase() < p.in.PromoteWait || l != nil && l.Server == cluster.ServerStarting || l != nil && l.Promoted {
+		return
+	}
+	if why := p.whyFullDiskStays(b); why != "" {
+		p.wait("%s: %s does not take over: %s", o.Kind, b.Name, why)
+		p.setNotReplaced(p.state.Backend(o.Old), cause.NotReplacedYet, cause.Quote(why))
 		return
 	}
 	if why := p.whyCannotOwnDisk(p.otherHost(b)); why != "" && p.fallbackStandby() == nil {

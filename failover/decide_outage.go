@@ -53,7 +53,7 @@ func updateOutage(p *pass) {
 	switch g, failing, proven := p.writeStatus(); {
 	case failing && p.in.Now.Sub(open.Stated).Abs() >= causeUpdateInterval:
 		p.proposeOutage(g)
-	case proven, p.withoutBackends():
+	case proven && !p.sharedDiskStillFull(), p.withoutBackends():
 		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true, Cause: p.whyLossUnknown(open)})
 	}
 }

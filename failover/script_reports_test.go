@@ -397,7 +397,11 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 		case "stalled":
 			l.Stalled = strings.Split(value, "+")
 		case "full":
-			l.Storage = "its disk is full"
+			l.Storage, l.RecentlyFull = "its disk is full", true
+		case "was-full":
+			l.RecentlyFull = true
+		case "read-only-disk":
+			l.Storage = "its file system is read-only"
 		case "wal-stalled":
 			l.WALStalled = seconds(t, value)
 		case "write-hangs":

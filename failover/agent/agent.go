@@ -187,6 +187,7 @@ func (a *Agent) Local() *cluster.Local {
 	l := r.Local
 	l.Age = time.Since(r.at)
 	l.DiskHangs, l.WriteHangs, l.Storage = a.disk.hangs(), a.disk.writeHangs(), a.disk.writeError()
+	l.RecentlyFull = a.disk.recentlyFull()
 	if l.Server == cluster.ServerPrimary {
 		l.WALStalled = a.disk.walStalled()
 	}

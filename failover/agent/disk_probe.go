@@ -26,7 +26,8 @@ type diskProbe struct {
 		sync.Mutex
 		began     time.Time // start of the write in progress; zero if there is none
 		took      time.Duration
-		errorText string // why the server's writes are expected to fail; "" if the last probe succeeded
+		errorText string    // why the server's writes are expected to fail; "" if the last probe succeeded
+		fullAt    time.Time // when a probe last found no free space
 
 		flushedTo  cluster.LSN // WAL position that a primary has flushed; 0 on a standby
 		progressAt time.Time   // when flushedTo last advanced or no WAL was waiting to be flushed
@@ -105,16 +106,33 @@ func (d *diskProbe) writeError() string {
 	return d.mu.errorText
 }
 
+// fullMemory is how long a disk counts as recently full. It exceeds the longest delay between two starts of the server.
+const fullMemory = 2 * time.Minute
+
+// recentlyFull reports whether a probe has found no free space within fullMemory.
+func (d *diskProbe) recentlyFull() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return time.Since(d.mu.fullAt) < fullMemory
+}
+
 func (d *diskProbe) write(dir string) {
-	errorText := ""
+	errorText, noSpace := "", false
 	if disk.Exists(filepath.Join(dir, "PG_VERSION")) {
 		wal := disk.Resolve(filepath.Join(dir, "pg_wal"))
-		full, _ := disk.Full(serverDirs(dir), d.segment())
-		errorText = cmp.Or(full, describeWriteError(dir, writeProbeFile(filepath.Join(dir, probeFile))), describeWriteError(wal, createUnnamed(wal)))
+		full, filling := disk.Full(serverDirs(dir), d.segment())
+		dataErr, walErr := writeProbeFile(filepath.Join(dir, probeFile)), createUnnamed(wal)
+		errorText = cmp.Or(full, describeWriteError(dir, dataErr), describeWriteError(wal, walErr))
+		// A file system that is only read-only is not filling.
+		err := errors.Join(dataErr, walErr)
+		noSpace = full != "" && filling != "" || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.took, d.mu.began, d.mu.errorText = time.Since(d.mu.began), time.Time{}, errorText
+	if noSpace {
+		d.mu.fullAt = time.Now()
+	}
 }
 
 func writeProbeFile(path string) error {

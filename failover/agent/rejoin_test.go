@@ -195,7 +195,7 @@ func TestStoppedAfterRewind(t *testing.T) {
 	pgtest.Long(t)
 	h1 := newReplaced(t)
 	programs, begun := h1.cfg.BinDirectory, filepath.Join(t.TempDir(), "begun")
-	h1.replaceProgram(t, "pg_ctl", ": >"+begun+"\nexec sleep 4\n") // sleeps for less than pidFileTimeout
+	h1.replaceProgram(t, "pg_ctl", ": >"+begun+"\nexec sleep 4\n")
 	h1.run()
 	await.True(h1.w.t, "the server is started", func() bool { return disk.Exists(begun) })
 	h1.stop()

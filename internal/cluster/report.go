@@ -301,6 +301,9 @@ type Local struct {
 	// Storage is the reason why the agent expects the server's writes to fail: a disk is full or read-only,
 	// or the agent's test write has failed.
 	Storage string `json:"storage,omitempty"`
+	// RecentlyFull is true while the server's disk is full, and afterward until the agent has had time to start the
+	// server again.
+	RecentlyFull bool `json:"recently_full,omitempty"`
 	// WriteHangs is how long the agent's test write has been pending. Unlike DiskHangs, it ignores whether
 	// the server can flush WAL, because the WAL may be on another disk or there may be nothing to flush.
 	WriteHangs time.Duration `json:"write_hangs,omitempty"`
