@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"syscall"
 	"testing"
@@ -128,25 +129,77 @@ func TestTargetsAreOfWhatIsMeasured(t *testing.T) {
 }
 
 func TestSelection(t *testing.T) {
-	o, measured := selected(t)
-	for name, systems := range manualTable(o) {
+	o, _ := selected(t)
+	tables := manualTables(o)
+	others := selection{}
+	for name, systems := range comparison {
 		for _, system := range systems {
-			if !measured[[2]string{name, system}] {
-				t.Errorf("a run without flags does not measure %q on %q", name, system)
-			}
-			delete(measured, [2]string{name, system})
+			others[name] = append(others[name], system+otherSuffix)
 		}
 	}
-	if len(measured) > 0 {
-		t.Errorf("a run without flags also measures %v", measured)
-	}
 	const row = "select simple, c=1"
-	_, measured = selected(t, "-run", "^"+row+"$", "-other", "old", "-systems", "pgproxy,pgproxy-other")
-	if want := (map[[2]string]bool{{row, pgproxy}: true, {row, other}: true}); !maps.Equal(measured, want) {
-		t.Errorf("measured %v, want %v", measured, want)
+	for args, selections := range map[string][]selection{
+		"":               {tables["bench"], tables["odyssey"]},
+		"-table odyssey": {tables["odyssey"]},
+		"-other old":     {comparison, others},
+		"-run ^select.simple,.c=1$ -other old -systems odyssey,pgproxy-prepare": {{row: {odyssey, preparing, preparing + otherSuffix}}},
+	} {
+		want := map[[2]string]bool{}
+		for _, s := range selections {
+			for name, systems := range s {
+				for _, system := range systems {
+					want[[2]string{name, system}] = true
+				}
+			}
+		}
+		if _, measured := selected(t, strings.Fields(args)...); !maps.Equal(measured, want) {
+			t.Errorf("%q measures %v, want %v", args, measured, want)
+		}
 	}
-	if _, measured = selected(t, "-run", "^"+row+"$"); len(measured) != len(systemNames())-1 {
-		t.Errorf("-run measures %v, want all systems but %s", measured, other)
+	_, measured := selected(t, "-run", "^"+row+"$")
+	for _, system := range systemNames() {
+		if got, want := measured[[2]string{row, system}], !strings.HasSuffix(system, otherSuffix); got != want {
+			t.Errorf("-run measures %s: %v, want %v", system, got, want)
+		}
+	}
+}
+
+// TestOtherBuildHasTheSameConfiguration checks that a comparison of two builds compares nothing else.
+func TestOtherBuildHasTheSameConfiguration(t *testing.T) {
+	all := systems(20, 80, 3)
+	for i, s := range all {
+		if original, ok := strings.CutSuffix(s.name, otherSuffix); ok {
+			got := *s
+			if got.name = original; !reflect.DeepEqual(&got, all[i-1]) {
+				t.Errorf("%s is %+v, want %+v", s.name, got, all[i-1])
+			}
+		}
+	}
+}
+
+// TestOnlyMeasuredTableIsWritten checks that a partial run leaves the other figures of the manual alone.
+func TestOnlyMeasuredTableIsWritten(t *testing.T) {
+	dir := t.TempDir()
+	page := filepath.Join(dir, "page.md")
+	const kept = "<!-- bench: begin -->\nold\n<!-- bench: end -->\n"
+	if err := os.WriteFile(page, []byte(kept+"<!-- odyssey: begin -->\n<!-- odyssey: end -->\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	o, _ := selected(t, "-table", "odyssey", "-markdown", page, "-o", filepath.Join(dir, "bench.json"))
+	var p report
+	load := benchCase{name: tenantCase, unit: readsUnit}
+	p.add(load, pgbouncer, measurement{Throughput: 10, CPU: 10, ServerCPU: 40})
+	p.add(load, odyssey, measurement{Throughput: 8, CPU: 20})
+	p.add(load, oneStandby, measurement{Throughput: 20, CPU: 12, ServerCPU: 10, StandbyShare: 100})
+	if err := p.publish(io.Discard, o); err != nil {
+		t.Fatal(err)
+	}
+	const row = "| " + tenantCase + " | pgproxy-standby | 2.00 | 2.50 | 1.20 | 0.60 | 0.25 | 100 % |"
+	if got, err := os.ReadFile(page); !strings.HasPrefix(string(got), kept) || !strings.Contains(string(got), row) {
+		t.Errorf("the page is\n%s\nerror %v; want %q and %q in it", got, err, kept, row)
+	}
+	if _, err := parseOptions([]string{"-run", "tenant", "-markdown", page}); err == nil {
+		t.Error("-markdown is accepted for a part of a table, want an error")
 	}
 }
 
@@ -238,7 +291,7 @@ func TestRatioTables(t *testing.T) {
 		p.add(load, pgbouncer, measurement{Throughput: 10 * speed, CPU: 10, ServerCPU: 40})
 		p.add(load, pgpool, measurement{Err: "it ended"})
 		p.add(load, pgproxy, measurement{Throughput: float64(10+i) * speed, CPU: 11, ServerCPU: 60, StandbyShare: 66})
-		p.add(load, other, measurement{Throughput: 5 * speed, CPU: 22, ServerCPU: 60})
+		p.add(load, pgproxy+otherSuffix, measurement{Throughput: 5 * speed, CPU: 22, ServerCPU: 60})
 	}
 	got := p.ratioTable() + p.otherTable()
 	for _, want := range []string{

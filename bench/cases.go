@@ -30,14 +30,17 @@ const (
 )
 
 const (
-	joinCase         = "join extended, c=16"
-	scalingCase      = "join extended, c=16, a quarter of a CPU per server"
-	transactionsCase = "reads in a transaction, extended, c=16"
-	simpleJoinCase   = "join simple, c=16"
-	pageCase         = "page extended, c=16"
-	simplePageCase   = "page simple, c=16"
-	formCase         = "form extended, c=16"
-	slowPageCase     = "page with waits of 10 ms, 200 clients on 10 servers"
+	selectCase        = "select extended, c=16"
+	joinCase          = "join extended, c=16"
+	scalingCase       = "join extended, c=16, a quarter of a CPU per server"
+	transactionsCase  = "reads in a transaction, extended, c=16"
+	simpleJoinCase    = "join simple, c=16"
+	pageCase          = "page extended, c=16"
+	simplePageCase    = "page simple, c=16"
+	formCase          = "form extended, c=16"
+	slowPageCase      = "page with waits of 10 ms, 200 clients on 10 servers"
+	tenantCase        = "tenant extended, c=16"
+	tenantScalingCase = "tenant extended, c=16, a quarter of a CPU per server"
 )
 
 func isProxy(s *system) bool       { return s.name != direct }
@@ -47,7 +50,7 @@ func encrypts(s *system) bool      { return s.Mode != "" }
 // sharesConnections reports whether the clients of s share server connections between transactions.
 func sharesConnections(s *system) bool { return s.Mode == "transaction" }
 
-func balances(s *system) bool { return s.name == pgpool || s.Balance == "statement" && s.Loops == 0 }
+func balances(s *system) bool { return s.name == pgpool || s.Balance == "statement" }
 
 // stages returns the stages of the benchmark in the order of the report.
 func stages(o options) []stage {
@@ -56,18 +59,18 @@ func stages(o options) []stage {
 	const defaultSize = 20 // PgBouncer's default_pool_size
 	idleName := fmt.Sprintf("%d idle clients", o.idle)
 	return []stage{
-		{systems: systems(defaultSize, few+20), alone: true, cases: []benchCase{
+		{systems: systems(defaultSize, few+20, o.loops), alone: true, cases: []benchCase{
 			{fmt.Sprintf("%d idle sessions", few), sessionUnit, isProxy, idle(few, ""), nil},
 		}},
-		{systems: systems(defaultSize, o.idle+20), alone: true, cases: []benchCase{
+		{systems: systems(defaultSize, o.idle+20, o.loops), alone: true, cases: []benchCase{
 			{idleName, sessionUnit, sharesConnections, idle(o.idle, ""), nil},
 			{idleName + ", TLS", sessionUnit, sharesConnections, idle(o.idle, "sslmode=require"), nil},
 		}},
-		{systems: systems(10, 220), cases: []benchCase{
+		{systems: systems(10, 220, o.loops), cases: []benchCase{
 			{slowPageCase, "tx", sharesConnections, pgbench{args: "-c 200 -f slow-page.sql -M extended", params: "user=trusted"}.run, nil},
 		}},
-		{systems: systems(defaultSize, 80), cases: loadCases()},
-		{systems: systems(o.crowdServers, o.crowd+20), cases: crowdCases(o)},
+		{systems: systems(defaultSize, 80, o.loops), cases: loadCases()},
+		{systems: systems(o.crowdServers, o.crowd+20, o.loops), cases: crowdCases(o)},
 	}
 }
 
@@ -95,6 +98,10 @@ func loadCases() []benchCase {
 			withStandbyShare(pgbench{args: "-c 16 -f transaction.sql -M extended"}.run),
 			[]setup{countStatements},
 		})
+	tenants := withStandbyShare(pgbench{args: "-c 16 -f row-security.sql -M extended", checksRows: true}.run)
+	all = append(all,
+		benchCase{tenantCase, readsUnit, nil, tenants, []setup{addTenants, countStatements}},
+		benchCase{tenantScalingCase, readsUnit, nil, tenants, []setup{addTenants, countStatements, limitServers}})
 	add(formCase, pgbench{args: "-c 16 -f form.sql -M extended"}, nil)
 	add("tpc-b, c=16", pgbench{args: "-c 16 -b tpcb-like"}, nil)
 	add("tpc-b, c=64", pgbench{args: "-c 64 -b tpcb-like"}, nil)

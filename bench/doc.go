@@ -2,7 +2,7 @@
 // each system against the same PostgreSQL cluster. The systems take turns in interleaved rounds, so a
 // slowdown of the machine affects all of them.
 //
-// Without flags, it measures the table of docs/benchmarks.md (manualTable). It exits with status 1 if one of the
+// Without flags, it measures the tables of docs/benchmarks.md (selection.go). It exits with status 1 if one of the
 // targets that it has measured is missed (targets.go).
 //
 // The command starts a primary, two standbys and the proxies on 127.0.0.1, and removes them at the end. The
@@ -13,8 +13,8 @@
 //     have connected and before they disconnect.
 //   - Memory is the proportional set size.
 //
-// No process is pinned to a CPU: the servers, the clients and the proxy share the machine. Only the case that
-// measures read scaling limits the servers' CPU time (cpu_limit.go).
+// No process is pinned to a CPU: the servers, the clients and the proxy share the machine. Only the cases that
+// measure read scaling limit the servers' CPU time (cpu_limit.go).
 //
 // The figures compare systems on one machine and do not carry over to other machines. The servers run with
 // fsync off, because the benchmark measures the proxies.

@@ -114,7 +114,9 @@ func idle(sessions int, params string) load {
 // the primary.
 func readsDuringWrites(ctx context.Context, b *testbed, s *system) (m measurement, err error) {
 	reader := pgbench{args: "-c 16 -S"}
-	reader.warmUp(ctx, b, s)
+	if err := reader.warmUp(ctx, b, s); err != nil {
+		return m, err
+	}
 	writing, stop := context.WithCancel(ctx)
 	defer stop()
 	writer := b.pgbench(writing, s, "-c 8 -T 600 -R 1000 -f beside.sql", "")

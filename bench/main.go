@@ -22,9 +22,11 @@ import (
 type options struct {
 	pgproxy, other string         // binary to measure; optional second binary to compare it with
 	peers          string         // directory with the other proxies and pgbench
-	cases          *regexp.Regexp // cases to measure; nil means those of the manual's table
-	systems        []string       // systems to measure; empty means all, or those of the manual's table if cases is nil
+	cases          *regexp.Regexp // cases to measure; nil means those of options.defaults
+	systems        []string       // systems to measure; empty means all, or those of options.defaults if cases is nil
 	targets        bool           // measure only the cases that have a target
+	table          string         // the one table of the manual to measure; empty means all
+	loops          int            // number of pgproxy's event loops and of Odyssey's worker threads
 	rounds         int
 	duration       time.Duration // length of one pgbench run
 
@@ -32,7 +34,7 @@ type options struct {
 	idleTime            time.Duration // how long the idle clients are observed
 	crowd, crowdServers int           // numbers of clients and server connections in crowdCases
 
-	output, markdown string // JSON output file; optional Markdown file for the table of ratios
+	output, markdown string // JSON output file; optional Markdown file for the tables of ratios
 }
 
 func main() {
@@ -59,22 +61,25 @@ func parseOptions(args []string) (options, error) {
 	o := options{idle: 10000, idleTime: 10 * time.Second}
 	flags := flag.NewFlagSet("bench", flag.ExitOnError)
 	quick := flags.Bool("quick", false, "run one round of one second with fewer clients (about two minutes)")
-	names := flags.String("systems", "", "comma-separated systems to measure, from "+strings.Join(systemNames(), ","))
-	flags.Func("run", "measure the cases that match this regular `expression` on all systems (default: the table in docs/benchmarks.md)",
+	originals := slices.DeleteFunc(systemNames(), func(name string) bool { return strings.HasSuffix(name, otherSuffix) })
+	names := flags.String("systems", "", "comma-separated systems to measure, from "+strings.Join(originals, ","))
+	flags.Func("run", "measure the cases that match this regular `expression` on all systems (default: the tables in docs/benchmarks.md)",
 		func(pattern string) (err error) {
 			o.cases, err = regexp.Compile(pattern)
 			return err
 		})
 	flags.BoolVar(&o.targets, "targets", false, "measure only the cases and systems that have a performance target")
+	flags.StringVar(&o.table, "table", "", "measure only this table of docs/benchmarks.md: bench or odyssey")
+	flags.IntVar(&o.loops, "loops", (runtime.GOMAXPROCS(0)+1)/2, "number of pgproxy's event loops and of Odyssey's worker threads")
 	flags.IntVar(&o.rounds, "rounds", 15, "number of runs of each case on each system; the median is reported")
 	flags.DurationVar(&o.duration, "duration", 2*time.Second, "length of one pgbench run, in whole seconds")
 	flags.StringVar(&o.pgproxy, "pgproxy", "bin/pgproxy", "pgproxy binary to measure")
-	flags.StringVar(&o.other, "other", "", "second pgproxy binary to compare with, reported as "+other)
+	flags.StringVar(&o.other, "other", "", "second pgproxy binary to compare with; its systems have the suffix "+otherSuffix)
 	flags.StringVar(&o.peers, "peers", "bin/peers/bin", "directory with the other proxies and pgbench; missing programs are taken from this machine")
 	flags.IntVar(&o.crowd, "crowd", 5000, "number of clients in the cases with many clients")
 	flags.IntVar(&o.crowdServers, "servers", 50, "number of server connections that the -crowd clients share")
 	flags.StringVar(&o.output, "o", "bench.json", "file for the results in JSON")
-	flags.StringVar(&o.markdown, "markdown", "", "also write the table of ratios to this Markdown file, between its bench markers")
+	flags.StringVar(&o.markdown, "markdown", "", "also write each table that is measured completely to this Markdown file, between its markers")
 	_ = flags.Parse(args) // Parse exits if a flag is invalid.
 	if *quick {
 		o.rounds, o.duration, o.idleTime = 1, time.Second, time.Second
@@ -91,8 +96,14 @@ func parseOptions(args []string) (options, error) {
 	if flags.NArg() > 0 {
 		return o, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if o.rounds < 1 || o.duration < time.Second {
-		return o, errors.New("rounds must be at least 1, duration at least 1s")
+	if o.rounds < 1 || o.loops < 1 || o.duration < time.Second {
+		return o, errors.New("rounds and loops must be at least 1, duration at least 1s")
+	}
+	if o.table != "" && manualTables(o)[o.table] == nil {
+		return o, fmt.Errorf("unknown table %q", o.table)
+	}
+	if o.markdown != "" && len(o.completeTables()) == 0 {
+		return o, errors.New("-markdown needs all measurements of a table: select one with -table")
 	}
 	return o, nil
 }

@@ -20,6 +20,7 @@ type pgbench struct {
 	transactions int           // transactions per client; 0 means run for a fixed time
 	longer       time.Duration // time that a run lasts in addition to -duration
 	params       string        // additional connection parameters
+	checksRows   bool          // true if the script fails for a wrong row, which must be reported during the warm-up too
 }
 
 // errConnecting means that a run is invalid because the clients spent most of it connecting.
@@ -51,7 +52,9 @@ func (b *testbed) client(ctx context.Context, args ...string) *exec.Cmd {
 // clients.
 func (l pgbench) run(ctx context.Context, b *testbed, s *system) (measurement, error) {
 	const most = 16 * time.Second
-	l.warmUp(ctx, b, s)
+	if err := l.warmUp(ctx, b, s); err != nil {
+		return measurement{}, err
+	}
 	for duration := b.duration + l.longer; ; duration *= 2 {
 		m, err := l.once(ctx, b, s, duration)
 		if !errors.Is(err, errConnecting) || duration >= most {
@@ -60,18 +63,21 @@ func (l pgbench) run(ctx context.Context, b *testbed, s *system) (measurement, e
 	}
 }
 
-// warmUp lets a newly started system open its server connections. It ignores errors, because the measured run reports
-// them again.
-func (l pgbench) warmUp(ctx context.Context, b *testbed, s *system) {
+// warmUp lets a newly started system open its server connections. Unless the script checks its rows, warmUp
+// ignores errors, because the measured run reports them again.
+func (l pgbench) warmUp(ctx context.Context, b *testbed, s *system) error {
 	if s.warm {
-		return
+		return nil
 	}
 	if s.name == pgpool {
 		// Each process of pgpool-II has its own server connections, and any of them may get a client.
 		l.args, l.transactions = fmt.Sprintf("%s -c %d", l.args, s.Clients), 20
 	}
-	_, _ = l.once(ctx, b, s, time.Second+l.longer)
 	s.warm = true
+	if _, err := l.once(ctx, b, s, time.Second+l.longer); l.checksRows && !errors.Is(err, errConnecting) {
+		return err
+	}
+	return nil
 }
 
 // once runs pgbench once.

@@ -51,25 +51,49 @@ func (m metric) ratioCell(of, base *result, spread bool) string {
 	return text
 }
 
-// ratioTable returns the table of docs/benchmarks.md, which compares each proxy with PgBouncer and with a direct
-// connection.
+// A column compares a metric of each system with that of the system base.
+type column struct {
+	title  string
+	metric metric
+	base   string
+	spread bool // see ratioCell
+}
+
+var columns = []column{
+	{"throughput / PgBouncer", throughput, pgbouncer, true},
+	{"throughput / Odyssey", throughput, odyssey, true},
+	{"throughput / direct", throughput, direct, false},
+	{"proxy CPU / PgBouncer", perUnit, pgbouncer, false},
+	{"proxy CPU / Odyssey", perUnit, odyssey, false},
+	{"server CPU / PgBouncer", servers, pgbouncer, false},
+}
+
+// ratioTable returns a table for docs/benchmarks.md. It has the columns whose base was measured.
 func (p *report) ratioTable() string {
+	shown := slices.DeleteFunc(slices.Clone(columns), func(c column) bool {
+		return !slices.ContainsFunc(p.Results, func(r *result) bool { return r.System == c.base })
+	})
 	w := &strings.Builder{}
-	fmt.Fprintf(w, "\nMachine: %s.\nSoftware: %s.\n%s.\n\n", p.Machine, strings.Join(p.Programs, "; "), p.Method)
-	fmt.Fprintln(w, "| workload | system | throughput / PgBouncer | throughput / direct | proxy CPU / PgBouncer | server CPU / PgBouncer | reads on standbys |")
-	fmt.Fprintln(w, "|---|---|--:|--:|--:|--:|--:|")
+	fmt.Fprintf(w, "\nMachine: %s.\nSoftware: %s.\n%s.\n\n| workload | system |", p.Machine, strings.Join(p.Programs, "; "), p.Method)
+	for _, c := range shown {
+		fmt.Fprintf(w, " %s |", c.title)
+	}
+	fmt.Fprintf(w, " reads on standbys |\n|---|---|%s\n", strings.Repeat("--:|", len(shown)+1))
 	for _, r := range p.Results {
-		bouncer, plain := p.find(r.Case, pgbouncer), p.find(r.Case, direct)
-		if r.Unit == sessionUnit || r == bouncer || r == plain || bouncer == nil && plain == nil {
+		isBase := func(c column) bool { return c.base == r.System }
+		hasBase := func(c column) bool { return p.find(r.Case, c.base) != nil }
+		if r.Unit == sessionUnit || slices.ContainsFunc(shown, isBase) || !slices.ContainsFunc(shown, hasBase) {
 			continue
+		}
+		fmt.Fprintf(w, "| %s | %s |", r.Case, r.System)
+		for _, c := range shown {
+			fmt.Fprintf(w, " %s |", c.metric.ratioCell(r, p.find(r.Case, c.base), c.spread))
 		}
 		share := "-"
 		if r.Unit == readsUnit && r.Err == "" {
 			share = fmt.Sprintf("%.0f %%", r.StandbyShare)
 		}
-		fmt.Fprintf(w, "| %s | %s | %s | %s | %s | %s | %s |\n", r.Case, r.System,
-			throughput.ratioCell(r, bouncer, true), throughput.ratioCell(r, plain, false),
-			perUnit.ratioCell(r, bouncer, false), servers.ratioCell(r, bouncer, false), share)
+		fmt.Fprintf(w, " %s |\n", share)
 	}
 	return w.String()
 }
@@ -79,8 +103,8 @@ func (p *report) ratioTable() string {
 func (p *report) otherTable() string {
 	w := &strings.Builder{}
 	for _, r := range p.Results {
-		base := p.find(r.Case, other)
-		if base == nil || r == base || r.Unit == sessionUnit || !strings.HasPrefix(r.System, pgproxy) {
+		base := p.find(r.Case, r.System+otherSuffix)
+		if base == nil || r.Unit == sessionUnit {
 			continue
 		}
 		fmt.Fprintf(w, "| %s | %s | %s | %s | %s | %s |\n", r.Case, r.System,
@@ -90,6 +114,6 @@ func (p *report) otherTable() string {
 	if w.Len() == 0 {
 		return ""
 	}
-	return "\n### Median ratios to " + other + "\n\n" +
+	return "\n### Median ratios to the other build\n\n" +
 		"| workload | system | throughput | proxy CPU | server CPU | 99th percentile |\n|---|---|--:|--:|--:|--:|\n" + w.String()
 }

@@ -87,8 +87,9 @@ func newReport(ctx context.Context, b *testbed) *report {
 	p := &report{
 		Started: time.Now().UTC().Truncate(time.Second),
 		Machine: fmt.Sprintf("%d CPUs", runtime.NumCPU()),
-		Method: fmt.Sprintf("Each figure is the median of %d rounds of %.0f s, at pgbench scale %d, with shared_buffers in %s pages",
-			b.rounds, b.duration.Seconds(), scale, map[bool]string{true: "huge", false: "ordinary"}[b.hugePages]),
+		Method: fmt.Sprintf("Each figure is the median of %d rounds of %.0f s, at pgbench scale %d, with shared_buffers in %s pages. "+
+			"Event loops of pgproxy and worker threads of Odyssey: %d",
+			b.rounds, b.duration.Seconds(), scale, map[bool]string{true: "huge", false: "ordinary"}[b.hugePages], b.loops),
 	}
 	if fs, err := procfs.NewDefaultFS(); err == nil {
 		if cpus, err := fs.CPUInfo(); err == nil && len(cpus) > 0 {
@@ -97,8 +98,8 @@ func newReport(ctx context.Context, b *testbed) *report {
 	}
 	postgres, client := b.Primary().Command(ctx, "postgres").Path, b.client(ctx).Path
 	for _, command := range []string{
-		"uname -sr", postgres + " --version", client + " --version", "pgbouncer --version", "pgpool --version", "haproxy -v",
-		b.pgproxy + " version",
+		"uname -sr", postgres + " --version", client + " --version", "pgbouncer --version", "pgpool --version",
+		"odyssey --version", "haproxy -v", b.pgproxy + " version",
 	} {
 		// pgpool prints its version to stderr.
 		out, err := exec.CommandContext(ctx, "sh", "-c", command).CombinedOutput()
@@ -119,6 +120,13 @@ func (p *report) find(name, system string) *result {
 	return nil
 }
 
+// only returns a copy of p with only the selected results.
+func (p *report) only(s selection) *report {
+	part := *p
+	part.Results = slices.DeleteFunc(slices.Clone(p.Results), func(r *result) bool { return !s.has(r.Case, r.System) })
+	return &part
+}
+
 // add records one run and recomputes the medians.
 func (p *report) add(c benchCase, system string, m measurement) {
 	r := p.find(c.name, system)
@@ -132,11 +140,12 @@ func (p *report) add(c benchCase, system string, m measurement) {
 
 // publish prints the tables and the verdicts, and writes the files. It returns an error if a target was missed.
 func (p *report) publish(w io.Writer, o options) error {
-	ratios := p.ratioTable()
-	fmt.Fprintf(w, "%s%s\n### Ratios\n%s\n", p.markdown(), p.otherTable(), ratios)
+	fmt.Fprintf(w, "%s%s\n### Ratios\n%s\n", p.markdown(), p.otherTable(), p.ratioTable())
 	err := errors.Join(p.judge(w, targets(o)), p.write(o.output))
 	if o.markdown != "" {
-		err = errors.Join(err, document.Fill(o.markdown, "bench", ratios+"\n"))
+		for marker, table := range o.completeTables() {
+			err = errors.Join(err, document.Fill(o.markdown, marker, p.only(table).ratioTable()+"\n"))
+		}
 	}
 	return err
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 )
 
 // A stage groups benchmark cases with the systems (the proxies and the direct connection) that are measured on them.
@@ -16,46 +15,6 @@ type stage struct {
 	cases   []benchCase
 	// If alone is true, each case runs for one round, and only one system is up at a time.
 	alone bool
-}
-
-// manualTable returns the systems that run each case of the table in docs/benchmarks.md. A system in a case costs
-// 35 seconds, or 100 with many clients. The whole table must take less than 30 minutes.
-func manualTable(o options) map[string][]string {
-	return map[string][]string{
-		"select simple, c=64":                  {pgbouncer, pgproxy, equalPools},
-		"select extended, c=16":                {direct, pgbouncer, pgproxy, pgproxyP, preparing},
-		joinCase:                               {direct, pgbouncer, preparing},
-		simpleJoinCase:                         {direct, pgbouncer, frameworks},
-		pageCase:                               {direct, pgbouncer, frameworks},
-		simplePageCase:                         {pgbouncer, frameworks},
-		formCase:                               {pgbouncer, frameworks},
-		slowPageCase:                           {pgbouncer, frameworks},
-		scalingCase:                            {pgbouncer, pgpool, pgproxy},
-		transactionsCase:                       {pgbouncer, pgpool, untilWrite},
-		"tpc-b, c=16":                          {pgbouncer, pgproxy},
-		"connect per transaction, scram, c=16": {pgbouncer, pgproxy},
-		"result of 200 MB":                     {pgbouncer, pgproxy},
-		crowdCase(o, "simple"):                 {pgbouncer, pgproxy, equalPools},
-	}
-}
-
-// selects reports whether the command-line options ask for a measurement of a case on a system.
-func (o options) selects(benchCase, system string) bool {
-	inTable := manualTable(o)[benchCase]
-	switch {
-	case system == other && o.other == "",
-		o.cases == nil && inTable == nil,
-		o.cases != nil && !o.cases.MatchString(benchCase),
-		o.targets && !slices.ContainsFunc(targets(o), func(t target) bool { return t.needs(benchCase, system) }):
-		return false
-	case len(o.systems) > 0:
-		return slices.Contains(o.systems, system)
-	case o.cases != nil:
-		return true
-	case system == other:
-		return slices.Contains(inTable, pgproxy)
-	}
-	return slices.Contains(inTable, system)
 }
 
 // on returns the systems on which case c is to run, given the command-line options.

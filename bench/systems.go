@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"embed"
 	"errors"
@@ -22,27 +23,34 @@ import (
 
 // The name of a system is the name of its program, with a suffix for a variant.
 const (
-	direct     = "direct"
-	pgbouncer  = "pgbouncer"
-	pgbouncerS = "pgbouncer-session"
-	pgpool     = "pgpool"
-	haproxy    = "haproxy"
-	pgproxy    = "pgproxy"
-	pgproxyS   = "pgproxy-session"
-	pgproxyP   = "pgproxy-primary"
-	pgproxy1   = "pgproxy-1loop"
-	pgproxyE   = "pgproxy-epoll"
-	preparing  = "pgproxy-prepare"
-	untilWrite = "pgproxy-until-write"
-	frameworks = "pgproxy-frameworks"
-	equalPools = "pgproxy-equal"
-	other      = "pgproxy-other"
+	direct       = "direct"
+	pgbouncer    = "pgbouncer"
+	pgbouncerS   = "pgbouncer-session"
+	pgpool       = "pgpool"
+	odyssey      = "odyssey"
+	haproxy      = "haproxy"
+	pgproxy      = "pgproxy"
+	pgproxyS     = "pgproxy-session"
+	pgproxyP     = "pgproxy-primary"
+	pgproxy1     = "pgproxy-1loop"
+	pgproxyE     = "pgproxy-epoll"
+	preparing    = "pgproxy-prepare"
+	untilWrite   = "pgproxy-until-write"
+	frameworks   = "pgproxy-frameworks"
+	equalPools   = "pgproxy-equal"
+	oneStandby   = "pgproxy-standby"
+	threeServers = "pgproxy-balanced"
 )
+
+// otherSuffix ends the name of a system that has the configuration of the one without the suffix, but runs the build of
+// the flag -other.
+const otherSuffix = "-other"
 
 // commands maps each program to the command that runs it in the foreground, from the system's directory.
 var commands = map[string]string{
 	pgbouncer: "pgbouncer -q pgbouncer.ini",
 	pgpool:    "pgpool -n -f pgpool.conf -a hba -F /dev/null",
+	odyssey:   "odyssey odyssey.conf",
 	haproxy:   "haproxy -db -f haproxy.cfg",
 	pgproxy:   "./pgproxy run -c pgproxy.yaml",
 }
@@ -54,13 +62,14 @@ type system struct {
 	Mode    string // pool mode: "transaction", "session", or empty if not applicable
 	Size    int    // pool size per server
 	Balance string // pgproxy's balance.mode
-	Loops   int    // number of event loops; 0 means the default
+	Loops   int    // number of pgproxy's event loops, or of Odyssey's worker threads
 	Driver  string // pgproxy's listen.driver; empty means the default
 	Clients int    // maximum number of clients
 
 	Prepare    bool // true if pool.prepare applies to all clients
 	Constants  bool // true if it also applies to simple queries
 	UntilWrite bool // true for balance.transactions: until_write
+	OneStandby bool // true if only the first standby has a weight
 
 	// The remaining fields are set when the system starts.
 	Dir      string // directory with the system's files; empty if it is not running
@@ -72,12 +81,13 @@ type system struct {
 }
 
 // systems returns all systems in the order of the tables. size is the pool size in transaction mode.
-func systems(size, clients int) []*system {
+func systems(size, clients, loops int) []*system {
 	all := []*system{
 		{name: direct},
 		{name: pgbouncer, Mode: "transaction", Size: size},
 		{name: pgbouncerS, Mode: "session", Size: clients},
 		{name: pgpool},
+		{name: odyssey, Mode: "transaction", Size: size},
 		{name: haproxy},
 		{name: pgproxy, Mode: "transaction", Size: size, Balance: "statement"},
 		{name: pgproxyS, Mode: "session", Size: 50, Balance: "statement"},
@@ -85,20 +95,28 @@ func systems(size, clients int) []*system {
 		{name: preparing, Mode: "transaction", Size: size, Balance: "off", Prepare: true},
 		{name: untilWrite, Mode: "transaction", Size: size, Balance: "statement", UntilWrite: true},
 		{name: frameworks, Mode: "transaction", Size: size, Balance: "off", Prepare: true, Constants: true, UntilWrite: true},
+		{name: oneStandby, Mode: "transaction", Size: size, Balance: "statement", Prepare: true, UntilWrite: true, OneStandby: true},
+		{name: threeServers, Mode: "transaction", Size: size, Balance: "statement", Prepare: true, UntilWrite: true},
 		// The three pools together have as many connections as PgBouncer's one, rounded up.
 		{name: equalPools, Mode: "transaction", Size: (size + 2) / 3, Balance: "statement"},
 		{name: pgproxy1, Mode: "transaction", Size: size, Balance: "statement", Loops: 1},
 		{name: pgproxyE, Mode: "transaction", Size: size, Balance: "statement", Driver: "epoll"},
-		{name: other, Mode: "transaction", Size: size, Balance: "statement"},
 	}
+	var withOthers []*system
 	for _, s := range all {
-		s.Clients = clients
+		s.Clients, s.Loops = clients, cmp.Or(s.Loops, loops)
+		withOthers = append(withOthers, s)
+		if s.program() == pgproxy {
+			other := *s
+			other.name += otherSuffix
+			withOthers = append(withOthers, &other)
+		}
 	}
-	return all
+	return withOthers
 }
 
 func systemNames() (names []string) {
-	for _, s := range systems(0, 0) {
+	for _, s := range systems(0, 0, 0) {
 		names = append(names, s.name)
 	}
 	return names
@@ -147,7 +165,7 @@ func (b *testbed) configure(ctx context.Context, s *system) error {
 		}
 	}
 	program := b.pgproxy
-	if s.name == other {
+	if strings.HasSuffix(s.name, otherSuffix) {
 		program = b.other
 	}
 	out, err := exec.CommandContext(ctx, "sh", "-c", prepare, "sh", s.Dir, program).CombinedOutput()

@@ -21,8 +21,8 @@ type target struct {
 // machine. Ratios differ by about a fifth between machines, and the bounds leave about that margin or more.
 func targets(o options) []target {
 	return []target{
-		{"select extended, c=16", perUnit, pgproxyP, pgbouncer, 1.8},
-		{"select extended, c=16", throughput, preparing, pgbouncer, 1.15},
+		{selectCase, perUnit, pgproxyP, pgbouncer, 1.8},
+		{selectCase, throughput, preparing, pgbouncer, 1.15},
 		{joinCase, throughput, preparing, pgbouncer, 1.8},
 		{joinCase, throughput, preparing, direct, 1.4},
 		{simpleJoinCase, throughput, frameworks, pgbouncer, 1.6},
@@ -32,6 +32,8 @@ func targets(o options) []target {
 		{slowPageCase, throughput, frameworks, pgbouncer, 3},
 		{scalingCase, throughput, pgproxy, pgbouncer, 2.4},
 		{transactionsCase, standbys, untilWrite, "", 50},
+		{tenantCase, throughput, oneStandby, pgbouncer, 1.3},
+		{tenantScalingCase, throughput, threeServers, pgbouncer, 2},
 		{"tpc-b, c=16", throughput, pgproxy, pgbouncer, 0.7},
 		{"connect per transaction, scram, c=16", throughput, pgproxy, pgbouncer, 0.75},
 		{crowdCase(o, "simple"), throughput, equalPools, pgbouncer, 0.6},

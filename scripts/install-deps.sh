@@ -135,9 +135,9 @@ esac
 case $1 in
 bench | migration)
 	# Use Debian's newest versions, including a pgbench that supports \syncpipeline. Remove $peers to update them.
-	if [ ! -e "$peers/bin" ]; then
+	if [ ! -e "$peers/bin/odyssey" ]; then
 		"$(dirname "$0")/debian-programs.sh" sid "$peers" \
-			'usr/sbin/pgbouncer usr/sbin/pgpool usr/lib/postgresql/*/bin/pgbench' pgbouncer pgpool2 postgresql
+			'usr/sbin/pgbouncer usr/sbin/pgpool usr/bin/odyssey usr/lib/postgresql/*/bin/pgbench' pgbouncer pgpool2 odyssey postgresql
 	fi
 	;;
 esac

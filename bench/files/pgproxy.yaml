@@ -15,6 +15,6 @@ log: {connections: false}
 metrics: {listen: "127.0.0.1:0"}
 pcp: {listen: "", unix_socket: pcp.sock}
 backends:
-{{- range .Servers}}
-  - {name: {{.Name}}, address: "{{.Address}}", weight: 1}
+{{- range $i, $_ := .Servers}}
+  - {name: {{.Name}}, address: "{{.Address}}", weight: {{if and $.OneStandby (ne $i 1)}}0{{else}}1{{end}}}
 {{- end}}
