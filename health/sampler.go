@@ -105,7 +105,12 @@ func (s *Sampler) Request() {
 
 // Hurry lets the next samples follow each other more closely. It is for callers that make every read wait for
 // a sample, and does not request one.
-func (s *Sampler) Hurry() { s.hurried.Store(int64(time.Since(s.begin))) }
+func (s *Sampler) Hurry() {
+	// Every read calls Hurry, so most calls must not write to memory that the event loops share.
+	if now := int64(time.Since(s.begin)); now-s.hurried.Load() >= int64(time.Millisecond) {
+		s.hurried.Store(now)
+	}
+}
 
 // gap returns the minimum time between the starts of two samples of a backend.
 func (s *Sampler) gap() time.Duration {

@@ -22,7 +22,7 @@ func (c *client) request() *pool.Request {
 	q := pool.Requester{User: of, Since: c.Asked, Login: by}
 	q.Key, q.Basis = by.keys(&by.Account)
 	if c.loop != nil {
-		q.Worker = c.loop
+		q.Worker, q.Shard = c.loop, c.loop.index
 	}
 	r := pool.NewRequest(q)
 	c.poolRequest.CompareAndSwap(nil, r)

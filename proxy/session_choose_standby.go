@@ -88,7 +88,12 @@ func (e *sessionEnv) keepOrPickStandby(r *upstream.Routing, attached string) str
 	if attached != "" && e.usable(r, attached) {
 		return attached
 	}
-	i := e.cluster.StandbyRoundRobin.Next(r.Standbys)
+	picker := &e.cluster.StandbyRoundRobin
+	if e.pickedStandby {
+		picker = &e.cluster.ShardRoundRobins[e.shard]
+	}
+	e.pickedStandby = true
+	i := picker.Next(r.Standbys)
 	if i >= 0 && !e.usable(r, r.Standbys[i].Name) { // this session recently failed to connect to that standby
 		i = slices.IndexFunc(r.Standbys, func(c lb.Candidate) bool { return e.takesReads(c.Name) })
 	}

@@ -37,6 +37,7 @@ type sessionEnv struct {
 	redirectTarget    string
 	redirects         *lb.Redirects // the redirects from which redirectTarget was computed
 	readBackendChosen bool          // true after a server was chosen for reads
+	pickedStandby     bool          // true after keepOrPickStandby has picked one by weight
 	readBackend       string        // server chosen for reads; empty means the primary
 	readBackendSince  int64         // when readBackend was chosen or last kept
 	avoided           string        // standby to which the session recently failed to connect

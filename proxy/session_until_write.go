@@ -48,4 +48,4 @@ func (e *sessionEnv) TxEndedUnopened() {
 }
 
 // TxLeftStandby implements session.TxBalancer.
-func (e *sessionEnv) TxLeftStandby(moved bool) { e.cluster.Metrics.TxLeftStandby(moved) }
+func (e *sessionEnv) TxLeftStandby(moved bool) { e.cluster.Metrics.TxLeftStandby(e.shard, moved) }

@@ -70,5 +70,6 @@
 //
 // The pool owns a connection while it is idle or being reset. The holder owns it while it is checked out, but
 // the pool may still close it if its backend is lost. Shared state is protected by the pool's mutex, which is
-// never held during blocking I/O.
+// never held during blocking I/O. Each transaction takes it to acquire and to release a connection, because the limits and
+// the order of the queue apply across event loops. Nothing slow may therefore happen under it (lock.go).
 package pool

@@ -35,8 +35,8 @@ type Deps struct {
 	// GoesOn reports whether a server is still running and has not been restarted. began is the server's
 	// start time, as recorded in BackendConn.Started. GoesOn must apply its own timeout.
 	GoesOn func(ctx context.Context, backend string, began uint64) bool
-	Waited func(time.Duration) // records how long a request waited for its connection
-	Nudge  func()              // called when the result of BarrierAcknowledged changes; must not block
+	Waited func(shard int, d time.Duration) // records how long a request waited; shard is Requester.Shard
+	Nudge  func()                           // called when the result of BarrierAcknowledged changes; must not block
 	Log    *slog.Logger
 }
 
@@ -67,7 +67,7 @@ type Pool struct {
 	wake       notify.Signal  // makes Run start another iteration
 
 	mu struct {
-		sync.Mutex
+		poolLock
 		cfg    Settings
 		routes map[string]RouteConfig // by User.Route
 		// awaitingPrimary holds the requests (*Waiter) that are waiting for a usable primary, in order of

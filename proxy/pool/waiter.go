@@ -20,10 +20,11 @@ type Waiter struct {
 	backend cluster.Backend
 	// primary is true if the request is for whichever server is the primary. The backend field is then
 	// ignored.
-	primary bool
-	request *Request
-	grant   chan grant // receives the result of the wait; has capacity 1
-	onGrant func()     // called when a grant is delivered; nil if a goroutine blocks on the channel instead
+	primary    bool
+	request    *Request
+	grant      chan grant // receives the result of the wait; has capacity 1
+	onGrant    func()     // called when a grant is delivered; nil if a goroutine blocks on the channel instead
+	nextServed *Waiter    // see poolLock
 	// timer enforces the deadline if no goroutine is blocked on the waiter. It is guarded by Pool.mu.
 	timer *time.Timer
 	seq   uint64 // position in the order of arrival, or 0 if unassigned; kept when the request waits again
@@ -128,7 +129,7 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, unusable *BackendConn)
 	select {
 	case g := <-w.grant: // usually the grant is immediate and no timer is needed
 		if g.err == nil {
-			p.deps.Waited(0)
+			p.deps.Waited(w.request.Shard, 0)
 		}
 		return g
 	default:
@@ -162,7 +163,7 @@ func (w *Waiter) deliver(g grant) {
 		if w.timer != nil {
 			w.timer.Stop()
 		}
-		w.onGrant()
+		w.parent.mu.callAfterUnlock(w)
 	}
 }
 
@@ -174,7 +175,7 @@ func (w *Waiter) end() { w.servedFrom, w.state, w.at = w.state, waiterServed, ni
 func (w *Waiter) recordWaitTime() {
 	switch w.servedFrom {
 	case awaitsConn, awaitsLogin:
-		w.parent.deps.Waited(time.Since(w.queuedAt))
+		w.parent.deps.Waited(w.request.Shard, time.Since(w.queuedAt))
 	case waiterNew, awaitsPrimary, waiterServed:
 	}
 }
@@ -265,8 +266,8 @@ func (p *Pool) withdraw(w *Waiter) []*BackendConn {
 // login or a liveness check is needed first, or the wait ended in an error, a goroutine must call Wait on the
 // same Waiter.
 
-// NewWaiter returns a reusable Waiter for Enqueue. onGrant is called with the pool's lock held each time the
-// Waiter is served.
+// NewWaiter returns a reusable Waiter for Enqueue. onGrant is called each time the Waiter is served, after the pool's
+// lock has been released. It must not block. Until that call, GiveUp is the only method that may be used.
 func (p *Pool) NewWaiter(onGrant func()) *Waiter {
 	return &Waiter{parent: p, grant: make(chan grant, 1), onGrant: onGrant}
 }

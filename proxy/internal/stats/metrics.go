@@ -21,13 +21,18 @@ type Metrics struct {
 	poolWait histogram
 	Stalls   prometheus.Counter
 	limits   *prometheus.CounterVec // exceeded limits, labeled by configuration key
-	// stayed and moved count the transactions that may write and started on a standby, by how they left it.
-	stayed, moved atomic.Uint64
+	balanced []balancedShard
 
 	// byBackend holds the counters of every backend that was ever configured. Entries are never removed, so
 	// sessions can cache pointers to them.
 	byBackend atomic.Pointer[map[string]BackendCounters]
 	adding    sync.Mutex // serializes updates of byBackend
+}
+
+// balancedShard counts the transactions that may write and started on a standby, by how they left it.
+type balancedShard struct {
+	stayed, moved atomic.Uint64
+	_             [112]byte
 }
 
 // New returns metrics whose values are all zero.
@@ -43,7 +48,7 @@ func New() *Metrics {
 			Help: "Clients refused, statements canceled and sessions ended because of a limit, by the configuration key of the limit.",
 		}, []string{"limit"}),
 	}
-	m.poolWait = make(histogram, m.shards)
+	m.poolWait, m.balanced = make(histogram, m.shards), make([]balancedShard, m.shards)
 	for r := range m.duration {
 		m.duration[r] = make(histogram, m.shards)
 	}
@@ -76,6 +81,9 @@ func (m *Metrics) ForBackend(backend string) BackendCounters {
 // Backends returns the counters of every backend that was ever configured. The caller must not change the map.
 func (m *Metrics) Backends() map[string]BackendCounters { return *m.byBackend.Load() }
 
+// Shards returns the number of shards.
+func (m *Metrics) Shards() int { return m.shards }
+
 // Shard returns the index of the shard for the event loop or session with number n.
 func (m *Metrics) Shard(n uint64) int { return int(n % uint64(m.shards)) }
 
@@ -88,16 +96,16 @@ func (m *Metrics) BatchDone(shard int, slot session.Slot, d time.Duration) {
 }
 
 // TxLeftStandby counts a transaction that may write, and that has ended on a standby or moves to the primary.
-func (m *Metrics) TxLeftStandby(moved bool) {
+func (m *Metrics) TxLeftStandby(shard int, moved bool) {
 	if moved {
-		m.moved.Add(1)
+		m.balanced[shard].moved.Add(1)
 	} else {
-		m.stayed.Add(1)
+		m.balanced[shard].stayed.Add(1)
 	}
 }
 
-// PoolWaited records how long a session waited for a server connection.
-func (m *Metrics) PoolWaited(d time.Duration) { m.poolWait.observe(0, d) }
+// PoolWaited records how long a session waited for a server connection. loop is the number of its event loop.
+func (m *Metrics) PoolWaited(loop int, d time.Duration) { m.poolWait.observe(loop%m.shards, d) }
 
 // Collectors returns the collectors that export the metrics, except Stalls, which concerns the whole process.
 func (m *Metrics) Collectors() []prometheus.Collector {
@@ -139,7 +147,12 @@ func (c statementCollector) Collect(ch chan<- prometheus.Metric) {
 	for r := range numRoutes {
 		ch <- c.metrics.duration[r].metric(statementDuration, r.String())
 	}
-	ch <- prometheus.MustNewConstMetric(balancedTransactions, prometheus.CounterValue, float64(c.metrics.stayed.Load()), "standby")
-	ch <- prometheus.MustNewConstMetric(balancedTransactions, prometheus.CounterValue, float64(c.metrics.moved.Load()), "primary")
+	var stayed, moved uint64
+	for i := range c.metrics.balanced {
+		stayed += c.metrics.balanced[i].stayed.Load()
+		moved += c.metrics.balanced[i].moved.Load()
+	}
+	ch <- prometheus.MustNewConstMetric(balancedTransactions, prometheus.CounterValue, float64(stayed), "standby")
+	ch <- prometheus.MustNewConstMetric(balancedTransactions, prometheus.CounterValue, float64(moved), "primary")
 	ch <- c.metrics.poolWait.metric(poolWaits)
 }

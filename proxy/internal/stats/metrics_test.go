@@ -64,6 +64,7 @@ func TestStatementsAreCounted(t *testing.T) {
 				standby.Completed(session.Standby, []byte("SELECT 3"))
 				m.ForBackend("added")[shard].Failed(true)
 				m.duration[Standby].observe(shard, time.Millisecond)
+				m.TxLeftStandby(shard, i < 3)
 			}
 		})
 	}
@@ -84,6 +85,10 @@ func TestStatementsAreCounted(t *testing.T) {
 	if got := exposed(t, reg, "pgproxy_statement_duration_seconds"); !slices.Equal(got, want) {
 		t.Errorf("durations %q, want %q", got, want)
 	}
+	want = []string{"route=primary 3000", "route=standby 5000"}
+	if got := exposed(t, reg, "pgproxy_balanced_transactions_total"); !slices.Equal(got, want) {
+		t.Errorf("transactions %q, want %q", got, want)
+	}
 	sum := m.ForBackend("h1").Sum()
 	if sum.ByKind(Insert) != 8000 || sum.ByKind(Other) != 8000 || sum.Errors != 8000 || sum.Fatals != 0 {
 		t.Errorf("h1: %+v", sum)
@@ -103,7 +108,7 @@ func TestHistogramIsPrometheuss(t *testing.T) {
 	})
 	theirs.MustRegister(model)
 	observe := func(d time.Duration) {
-		m.poolWait.observe(int(d)%m.shards, d)
+		m.PoolWaited(int(d%64), d)
 		model.Observe(d.Seconds())
 	}
 	for bound := 100 * time.Microsecond; bound < time.Minute; bound *= 2 {

@@ -109,7 +109,8 @@ type Cluster struct {
 
 	Routing            atomic.Pointer[Routing] // nil until Run has started
 	RoundRobin         lb.WeightedRoundRobin   // picks among all servers for a session's first read
-	StandbyRoundRobin  lb.WeightedRoundRobin   // picks among the standbys
+	StandbyRoundRobin  lb.WeightedRoundRobin   // picks a session's first standby
+	ShardRoundRobins   []lb.WeightedRoundRobin // pick its later ones, which may be needed for each read; one per shard of Metrics
 	ReadOnlyRoundRobin lb.WeightedRoundRobin   // picks among the standbys that serve read-only sessions
 	Visibility         *consistency.VisibilityChecker
 	LateStandbys       consistency.LateStandbys
@@ -145,6 +146,7 @@ func New(s *Settings, deps Deps) (*Cluster, error) {
 		Deps: deps, Metrics: stats.New(), Statements: session.NewStatements(),
 		settingsChanged: notify.NewSignal(), lastWrites: consistency.NewLastWrites(), sights: new(prepare.Sights),
 	}
+	c.ShardRoundRobins = make([]lb.WeightedRoundRobin, c.Metrics.Shards())
 	c.settings.Store(s)
 	c.mu.databases = make(map[string]*Database)
 	c.Connector = backend.New(s.Login, c.connectorDeps())
