@@ -7,13 +7,18 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
+const lookUpReason = `look up the reason under "No primary" in troubleshooting.md`
+
 // Advice returns the operator's next step while clients cannot write or commits wait. Otherwise it returns "".
 // It also returns "" for a member without a majority, whose headline has the next step.
 //
-// It names a command only if that command is right whatever the cause, and never one that gives up commits.
+// It names a command only if that command is right whatever the cause, and never one that overrides a safety rule.
 func (s clusterStatus) Advice() string {
 	w := s.Watchdog
-	stuck := s.problem("operation_late") != nil || slices.ContainsFunc(w.Problems, func(p pcp.Problem) bool { return p.Kind == "not_replaced" })
+	notReplaced := slices.ContainsFunc(w.Problems, func(p pcp.Problem) bool { return p.Kind == "not_replaced" })
+	stuck := notReplaced || s.problem("operation_late") != nil
+	// A failover would rebuild a restored primary, whose data the operator may want to keep.
+	quarantined := slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Status == "quarantine" })
 	noPrimary := (s.Primary == "" || s.primaryDown()) && !s.standbyCluster()
 	switch unadopted := s.problem("not_adopted"); {
 	case s.CutOff != nil || w.NoBackends:
@@ -23,14 +28,16 @@ func (s clusterStatus) Advice() string {
 		return "wait until the " + w.Operation.Kind + " has ended"
 	case noPrimary && w.Patroni:
 		return "run patronictl list"
-	case noPrimary && !w.Failover && !w.External:
+	case noPrimary && !w.Failover && !w.External && w.Operation == nil && !quarantined:
 		return "start the primary, or " + s.run("failover on")
 	case noPrimary:
-		return `look up the reason below under "No primary" in troubleshooting.md`
+		return lookUpReason
 	case w.Paused != nil:
 		return "when the maintenance is over, " + s.run("resume")
 	case s.commitsWait():
 		return `bring a standby back, or see "Commits wait" in troubleshooting.md`
+	case notReplaced: // the primary runs, but cannot serve writes
+		return lookUpReason
 	case w.Outage != nil:
 		return `look up the cause under "Writes fail" in troubleshooting.md`
 	}

@@ -16,7 +16,7 @@ func TestAdvice(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const lookUp = `look up the reason below under "No primary" in troubleshooting.md`
+	const lookUp = `look up the reason under "No primary" in troubleshooting.md`
 	failover, blocked := &pcp.Operation{Kind: "failover", From: "h1"}, []pcp.Problem{{Kind: "not_replaced", Node: "h1"}}
 	for name, c := range map[string]struct {
 		primary  string // status of h1
@@ -30,6 +30,9 @@ func TestAdvice(t *testing.T) {
 		"a switchover":     {"up", pcp.Watchdog{Operation: &pcp.Operation{Kind: "switchover"}}, nil, ""},
 		"down and off":     {"down", pcp.Watchdog{}, nil, "start the primary, or run pgproxy failover on --cluster shop"},
 		"not replaced":     {"down", pcp.Watchdog{Failover: true}, blocked, lookUp},
+		"restored and off": {"quarantine", pcp.Watchdog{}, blocked, lookUp},
+		"stuck and off":    {"down", pcp.Watchdog{Operation: failover, Problems: blocked}, blocked, lookUp},
+		"up, not replaced": {"up", pcp.Watchdog{Failover: true, Outage: &pcp.Outage{}, Problems: blocked}, blocked, lookUp},
 		"a failover runs":  {"down", pcp.Watchdog{Failover: true, Operation: failover}, nil, "wait until the failover has ended"},
 		"a failover waits": {"down", pcp.Watchdog{Failover: true, Operation: failover, Problems: blocked}, blocked, lookUp},
 		"Patroni":          {"down", pcp.Watchdog{Patroni: true, External: true}, nil, "run patronictl list"},
@@ -40,7 +43,11 @@ func TestAdvice(t *testing.T) {
 		"commits wait":     {"up", pcp.Watchdog{}, []pcp.Problem{{Kind: "commits_wait"}}, `bring a standby back, or see "Commits wait" in troubleshooting.md`},
 		"writes fail":      {"up", pcp.Watchdog{Outage: &pcp.Outage{}}, nil, `look up the cause under "Writes fail" in troubleshooting.md`},
 	} {
-		s := NewStatus(pcp.Status{Watchdog: c.watchdog, Problems: c.problems, Nodes: []pcp.Node{{Name: "h1", Role: "primary", Status: c.primary}}})
+		h1 := pcp.Node{Name: "h1", Role: "primary", Status: c.primary}
+		if c.primary == "quarantine" {
+			h1.Role = "unknown"
+		}
+		s := NewStatus(pcp.Status{Watchdog: c.watchdog, Problems: c.problems, Nodes: []pcp.Node{h1}})
 		s.completeCommands("shop")
 		aboveTable, _, _ := strings.Cut(s.Text(testView.now), "\n\n")
 		if _, got, _ := strings.Cut(aboveTable, "\nWhat to do: "); got != c.want {
