@@ -75,7 +75,7 @@ func newPsqlCommand() *cobra.Command {
 		Short: "Run psql on the server as its superuser",
 		Long: `Run psql as the server's operating system user, in the directory /. It connects through the server's
 socket as the superuser, to the database postgres unless you name another with -d. All arguments, such
-as -c, go to psql, and the exit status is that of psql.`,
+as -c and -v, go to psql, and the exit status is that of psql.`,
 		Example:            `  pgproxy server psql -c 'SELECT pg_is_in_recovery()'`,
 		DisableFlagParsing: true,
 		RunE: func(cmd *cobra.Command, args []string) error {

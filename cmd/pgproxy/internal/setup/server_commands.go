@@ -37,16 +37,27 @@ func FindLocalServer(ctx context.Context) (l LocalServer, err error) {
 		return l, err
 	case l.cfg.Agent == nil:
 		return l, errors.New("this host has no server that pgproxy manages")
-	case l.cfg.Agent.Storage != nil:
-		return l, errors.New("pgproxy server does not handle a server on a DRBD disk; see drbd.md")
 	}
 	l.Server, err = ConfiguredServer(ctx, l.cfg)
 	return l, err
 }
 
+var errOnDRBD = errors.New("only pgproxy may start and stop a server on a DRBD disk; see drbd.md")
+
+// Stop stops the server.
+func (l LocalServer) Stop(ctx context.Context) error {
+	if l.cfg.Agent.Storage != nil {
+		return errOnDRBD
+	}
+	return l.Server.Stop(ctx)
+}
+
 // Start starts the server. A restored backup first gets the shared settings, because it may be older than they are.
 // Its recovery would pause at a raised limit, and its new timeline might not be archived.
 func (l LocalServer) Start(ctx context.Context, out io.Writer) error {
+	if l.cfg.Agent.Storage != nil {
+		return errOnDRBD
+	}
 	has := func(name string) bool { return exists(filepath.Join(l.DataDirectory, name)) }
 	if !has("PG_VERSION") {
 		return fmt.Errorf("%s has no database cluster", l.DataDirectory)
