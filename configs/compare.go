@@ -127,3 +127,10 @@ func keepRestartValues(path string, v, old reflect.Value) {
 		v.Set(old)
 	}
 }
+
+// Texts returns the value of each key of c as a text. The values may be secret.
+func Texts(c *Config) map[string]string {
+	all := make(map[string]string)
+	eachValue("", reflect.ValueOf(c).Elem(), func(path string, value any) { all[path] = fmt.Sprint(value) })
+	return all
+}

@@ -150,13 +150,7 @@ func (d *SharedDeps) next(o ConfigChange, reports cluster.Reports) (*cluster.Sha
 	if read, err := d.Values("document", d.Text(values)); err != nil || !maps.Equal(read, values) {
 		return nil, errors.New("these keys and values cannot be written as one YAML document; check the names of the keys")
 	}
-	next := &cluster.Shared{Revision: revision + 1, Values: values}
-	for key := range cluster.Values(values).With(before) {
-		was, had := before[key]
-		if is, has := values[key]; is != was || has != had {
-			next.Changed = append(next.Changed, key)
-		}
-	}
+	next := &cluster.Shared{Revision: revision + 1, Values: values, Changed: cluster.ChangedKeys(before, values)}
 	// Naming a rejected setting again asks the agents for another attempt.
 	next.Changed = append(next.Changed, slices.DeleteFunc(named, func(key string) bool { return !slices.Contains(rejected, key) })...)
 	slices.Sort(next.Changed)

@@ -97,6 +97,7 @@ type upgradeRun struct {
 	r       *request
 	options UpgradeOptions
 	said    map[string]string // the last progress of each server
+	shared  *cluster.Shared   // see cluster.Upgrade.Shared
 }
 
 // planUpgrade responds with the plan of an upgrade.
@@ -120,7 +121,7 @@ func (s *Server) upgrade(ctx context.Context, r *request) error {
 	}
 	begun, _, err := s.propose(ctx, r, cluster.Command{
 		Kind: cluster.KindBegin, Operation: cluster.MajorUpgrade, Backend: plan.Primary, Target: plan.Standbys[0],
-		Upgrade: &cluster.Upgrade{Version: plan.To, MaxPause: run.options.maxPause()},
+		Upgrade: &cluster.Upgrade{Version: plan.To, MaxPause: run.options.maxPause(), Shared: run.shared},
 	})
 	if err != nil {
 		return err
@@ -277,7 +278,7 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 func (run *upgradeRun) rehearse(ctx context.Context, plan UpgradePlan) (UpgradePlan, error) {
 	// The primary's rehearsal does more than a standby's, so a result is valid only while the roles stay.
 	request := cluster.UpgradeRequest{ID: plan.Rehearsal + " " + plan.Primary, Version: plan.To, LoseSlots: run.options.LoseSlots}
-	var primary cluster.Rehearsal
+	results := make(map[string]cluster.Rehearsal)
 	err := run.s.follow(ctx, run.r, func(state *cluster.State) (over bool, err error) {
 		var failures []string
 		over = true
@@ -289,15 +290,17 @@ func (run *upgradeRun) rehearse(ctx context.Context, plan UpgradePlan) (UpgradeP
 			if r.Failed != "" {
 				failures = append(failures, b.Name+": "+r.Failed)
 			}
-			if over = over && r.Step == ""; b.Name == plan.Primary {
-				primary = r
-			}
+			over, results[b.Name] = over && r.Step == "", r
 		}
 		if over && len(failures) > 0 {
 			return true, conflict("%s", strings.Join(failures, "; "))
 		}
 		return over, nil
 	})
+	if err == nil {
+		err = run.agreeOnSettings(ctx, plan, results)
+	}
+	primary := results[plan.Primary]
 	pause, limit := (primary.Pause + stopAndStart).Round(time.Second), run.options.maxPause()
 	if err == nil && pause > limit {
 		err = conflict("writes would wait about %v, but --max-pause is %v", pause, limit)
@@ -308,7 +311,34 @@ func (run *upgradeRun) rehearse(ctx context.Context, plan UpgradePlan) (UpgradeP
 		fmt.Sprintf("A failure or a pause of more than %v returns to PostgreSQL %d with every commit.", limit, plan.From),
 		fmt.Sprintf("That rollback may promote %s, and may empty unlogged tables.", plan.Standbys[0]),
 	}, primary.Notes...)
+	if run.shared != nil {
+		plan.Notes = append(plan.Notes, "These shared settings change with the version: "+strings.Join(run.shared.Changed, ", ")+".")
+	}
 	return plan, err
+}
+
+// agreeOnSettings sets run.shared, provided that all hosts need the same shared settings and the members can use them.
+func (run *upgradeRun) agreeOnSettings(ctx context.Context, plan UpgradePlan, results map[string]cluster.Rehearsal) error {
+	d := &run.s.deps
+	needs := func(name string) map[string]string {
+		_, values := cmp.Or(results[name].Shared, d.Cluster.State().Shared).Current()
+		return values
+	}
+	for _, name := range plan.Standbys {
+		if keys := cluster.ChangedKeys(needs(plan.Primary), needs(name)); len(keys) > 0 {
+			return conflict("the new version would have different values of the shared %s on %s and %s; run pgproxy upgrade prepare %d again, with the same --set or --unset for it on each host",
+				strings.Join(keys, " and "), plan.Primary, name, plan.To)
+		}
+	}
+	if run.shared = results[plan.Primary].Shared; run.shared == nil || d.Shared == nil {
+		return nil
+	}
+	// Without Changed, the check leaves out the running server, which has the old version.
+	_, err := d.Shared.Check(ctx, &cluster.Shared{Revision: run.shared.Revision, Values: run.shared.Values})
+	if err = errors.Join(err, cluster.CheckSharedSize(run.shared.Values)); err != nil {
+		return conflict("the new version's settings cannot be shared: %s", oneError(err))
+	}
+	return nil
 }
 
 func (run *upgradeRun) ask(ctx context.Context, member string, request cluster.UpgradeRequest) (r cluster.Rehearsal) {

@@ -57,13 +57,15 @@ and configuration. After a rollback, or to give up a prepared upgrade, delete th
 configuration and the directories that were set aside.
 
 Run the command as root on each host. It is refused until this host's server runs and a standby
-streams. pgproxy and PostgreSQL keep running.`,
+streams, while a setting names something that it would delete, and until the old version's last WAL
+is archived. pgproxy and PostgreSQL keep running.`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			f.Stdin, f.Stdout = cmd.InOrStdin(), cmd.OutOrStdout()
 			return f.Run(cmd.Context())
 		},
 	}
+	finish.Flags().BoolVar(&f.LoseWAL, "lose-wal", false, "give up the old version's last WAL if it cannot be archived")
 	f.AddFlags(finish.Flags())
 	return []*cobra.Command{prepare, finish}
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgupgrade"
 )
 
 const (
@@ -172,7 +173,7 @@ func assemble(cfg Config, deps Deps, dir string) *Agent {
 	a.addKeepers()
 	a.slots.a, a.problems.a, a.extensions.a, a.upgrade.a = a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
-	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path("archiving.json"), archive.Off.Names()...)
+	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path(pgupgrade.ArchivingRecord), archive.Off.Names()...)
 	a.restoreCommand = a.server.AutoConf.NewOverride(a.files.path("restore_command.json"), noRestoreCommand.Names()...)
 	a.inspectedDir.Store(new(string))
 	a.password.Store(&deps.Password)

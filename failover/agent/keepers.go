@@ -27,8 +27,9 @@ func (a *Agent) addKeepers() {
 	a.shared = settings.New(settings.Deps{
 		Managed: d.Managed, RecordFile: s.StateFile("shared_settings.json"),
 		Conn: s.Conn, AutoConf: s.AutoConf, DataDir: s.DataDir, RestartSettings: s.RestartSettings, Log: a.log,
-		Connect: func(ctx context.Context) (settings.Session, error) { return s.Connect(ctx) },
-		Shared:  d.Shared, Changed: d.Changed, Nudge: d.Nudge, Reversed: d.Reversed, Login: d.Login, Idle: a.serverIdle,
+		Connect:    func(ctx context.Context) (settings.Session, error) { return s.Connect(ctx) },
+		ConfigFile: func() string { return s.Layout().ConfigFile },
+		Shared:     a.sharedForServer, Changed: d.Changed, Nudge: d.Nudge, Reversed: d.Reversed, Login: d.Login, Idle: a.serverIdle,
 	})
 	a.synchronous = synchronous.New(synchronous.Deps{
 		Backend: d.Backend, Managed: d.Managed, Timeout: a.cfg.Timeout,
@@ -44,6 +45,19 @@ func (a *Agent) addKeepers() {
 		Local: inspected, Confirm: a.confirmSetting, ConnectTo: connectTo, ReadSenders: a.synchronous.ReadSenders,
 		Releases: a.slots.releases,
 	})
+}
+
+// sharedForServer returns the shared configuration, or nil while its settings are meant for another major version than
+// the server has.
+func (a *Agent) sharedForServer() *cluster.Shared {
+	if a.deps.Shared == nil {
+		return nil
+	}
+	doc := a.deps.Shared() // Read it first, because the command that replaces it also changes the version.
+	if u, version := a.deps.State().Upgrade, a.server.Layout().Version/10000; u != nil && u.Committed && version != 0 && version < u.Version {
+		return nil
+	}
+	return doc
 }
 
 // confirmSetting asks the leader whether this member's cluster state is current, before a keeper changes a setting
@@ -83,6 +97,9 @@ func (a *Agent) agentReports(ctx context.Context) map[string]*cluster.Local {
 func (a *Agent) CheckShared(ctx context.Context, doc *cluster.Shared) error {
 	return a.shared.Check(ctx, doc)
 }
+
+// SharedWarnings returns what the operator should know before doc replaces the shared configuration.
+func (a *Agent) SharedWarnings(doc *cluster.Shared) []string { return a.shared.Warnings(doc) }
 
 // TryShared puts the settings of doc into effect on the running server, logs in, and undoes them again. It returns
 // an error if the server rejects a value or a login.

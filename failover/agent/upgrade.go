@@ -23,7 +23,7 @@ type upgradeKeeper struct {
 	a *Agent
 	// archiving empties the archive settings of a new primary until Plan.BeforeArchiving has succeeded.
 	archiving *autoconf.Override
-	// failure is the last error of Plan.BeforeArchiving, or nil.
+	// failure is the last error of beginArchiving, or nil.
 	failure atomic.Pointer[string]
 
 	busy sync.Mutex // held while a rehearsal or a step uses the private socket
@@ -99,7 +99,7 @@ func (k *upgradeKeeper) runStep(ctx context.Context, t *task) error {
 		if f.Prepared != t.state.Upgrade.Version {
 			return fmt.Errorf("the host is not prepared for PostgreSQL %d", t.state.Upgrade.Version)
 		}
-		if err := h.CheckCurrent(k.a.Paths()); err != nil {
+		if err := errors.Join(h.CheckCurrent(k.a.Paths()), checkShared(t.state, h.Plan), k.recordOldCommand(ctx)); err != nil {
 			return err
 		}
 		return h.Create(ctx, k.circumstances(true)) // The operator has seen the slots, and each loss is reported.
@@ -126,6 +126,9 @@ func (k *upgradeKeeper) convert(ctx context.Context, t *task, h *pgupgrade.Host)
 	err := k.a.server.EndLingering(ctx, k.a.cfg.StopTimeout) // The archiver may still have the last segments to archive.
 	if err == nil {
 		k.a.server.AwaitUnitStopped(ctx)
+		err = k.skipOldWAL(h)
+	}
+	if err == nil {
 		err = h.Link(ctx)
 	}
 	if err == nil {
@@ -181,6 +184,9 @@ func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f 
 		if err := a.restoreCommand.UndoStopped(h.Old.Data); err != nil {
 			return err
 		}
+		if err := disk.Remove(k.path(pgupgrade.OldWALRecord)); err != nil { // from an attempt in which this was the primary
+			return err
+		}
 	} else if err := k.install(h); err != nil {
 		return err
 	}
@@ -191,7 +197,7 @@ func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f 
 	}
 	l.DataDirectory, l.ConfigFile, l.HBAFile, l.IdentFile = h.New.Data, h.New.Config, h.Rewrite(l.HBAFile), h.Rewrite(l.IdentFile)
 	l.Version, l.PrimaryOf = h.To*10000, 0
-	if err := errors.Join(h.ConvertFiles(a.files.configurationCopy()), a.server.SaveLayout(l)); err != nil {
+	if err := errors.Join(h.ConvertFiles(a.files.configurationCopy()), a.shared.Convert(h.CarryOver), a.server.SaveLayout(l)); err != nil {
 		return err
 	}
 	h.Switched = true
@@ -234,7 +240,13 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 		case <-time.After(wait):
 		}
 		wait = inspectInterval
-		if !k.archiving.Active() && !disk.Exists(k.path("analyze")) || !k.a.serverIdle() {
+		if !k.archiving.Active() && !disk.Exists(k.path(pgupgrade.OldWALRecord)) {
+			k.failure.Store(nil) // pgproxy upgrade finish may have given up the WAL.
+			if !disk.Exists(k.path("analyze")) {
+				continue
+			}
+		}
+		if !k.a.serverIdle() || k.a.local.Load().SystemID != k.a.deps.State().SystemID {
 			continue
 		}
 		h, err := k.host(0, nil)
@@ -248,24 +260,9 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 	}
 }
 
-// beginArchiving runs the operator's command, and then gives the server its archive settings.
-func (k *upgradeKeeper) beginArchiving(ctx context.Context, h *pgupgrade.Host) (err error) {
-	if k.archiving.Active() {
-		if err = local.RunShell(ctx, h.BeforeArchiving, h.New.Data, k.a.server.ArchiveEnvironment(), archive.CommandTimeout); err == nil {
-			ctx, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout)
-			defer cancel()
-			err = k.archiving.Undo(ctx)
-		}
-	}
-	if k.failure.Store(nil); err != nil {
-		k.failure.Store(new(err.Error()))
-	}
-	return err
-}
-
-// report adds the failure of the operator's command to l.
+// report adds the failure of beginArchiving to l.
 func (k *upgradeKeeper) report(l *cluster.Local) {
 	if failure := k.failure.Load(); failure != nil {
-		l.Trouble = "no WAL is archived until the command of --before-archiving succeeds: " + *failure
+		l.Trouble = *failure
 	}
 }

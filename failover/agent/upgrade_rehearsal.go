@@ -1,11 +1,9 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -44,6 +42,10 @@ func (a *Agent) Rehearse(request cluster.UpgradeRequest) cluster.Rehearsal {
 	if err == nil {
 		err = h.CheckCurrent(a.Paths())
 	}
+	var shared *cluster.Shared
+	if err == nil {
+		shared, err = convertShared(a.deps.State(), h.Plan)
+	}
 	if err != nil {
 		return cluster.Rehearsal{Failed: err.Error()}
 	}
@@ -51,6 +53,7 @@ func (a *Agent) Rehearse(request cluster.UpgradeRequest) cluster.Rehearsal {
 	defer k.mu.Unlock()
 	r := k.mu.rehearsal
 	if r != nil && r.request == request && reflect.DeepEqual(r.plan, h.Plan) && (r.ended.IsZero() || time.Since(r.ended) < rehearsalValid) {
+		r.result.Shared = shared
 		return r.result
 	}
 	if !a.serverIdle() { // This also shows that Run has set runCtx.
@@ -109,8 +112,7 @@ func (k *upgradeKeeper) rehearse(ctx context.Context, h *pgupgrade.Host, loseSlo
 }
 
 func (k *upgradeKeeper) circumstances(loseSlots bool) pgupgrade.Circumstances {
-	shared := cmp.Or(k.a.deps.State().Shared, new(cluster.Shared)).Settings()
-	return pgupgrade.Circumstances{LoseSlots: loseSlots, ManagesSync: k.a.synchronous.OwnsNames(), Shared: slices.Sorted(maps.Keys(shared))}
+	return pgupgrade.Circumstances{LoseSlots: loseSlots, ManagesSync: k.a.synchronous.OwnsNames()}
 }
 
 // checkDirectories returns an error unless the data directory can be renamed, holds only the server's files, and has

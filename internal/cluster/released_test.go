@@ -26,6 +26,7 @@ var addedInSixthRelease = []string{
 	"cause.Code = fetching_for_match",
 	"cluster.CatchUp limited,omitempty bool",
 	"cause.Code = certificate_rejected",
+	"cluster.Upgrade shared,omitempty *cluster.Shared",
 }
 
 // TestLevel9IsFrozen compares the fields and values of State and Command with those of release 1.1.0. A member with

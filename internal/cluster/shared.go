@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // MaxSharedSize limits the keys and values of the shared configuration, in bytes.
@@ -43,15 +45,48 @@ func (s *Shared) Replaces(recorded *Shared) bool {
 	return s != nil && (recorded == nil || recorded.Restored && s.Revision > recorded.Revision)
 }
 
-// Settings returns the PostgreSQL settings, by name.
+// Settings returns the PostgreSQL settings, by name. s may be nil.
 func (s *Shared) Settings() map[string]string {
 	all := make(map[string]string)
-	for key, value := range s.Values {
+	_, values := s.Current()
+	for key, value := range values {
 		if name, ok := strings.CutPrefix(key, PostgresPrefix); ok {
 			all[name] = value
 		}
 	}
 	return all
+}
+
+// WithSettings returns the next revision, in which the given PostgreSQL settings replace all those of s. It returns
+// nil if they are the same. s may be nil.
+func (s *Shared) WithSettings(settings map[string]string) *Shared {
+	revision, before := s.Current()
+	values := make(map[string]string)
+	maps.Copy(values, before)
+	maps.DeleteFunc(values, func(key, _ string) bool { return strings.HasPrefix(key, PostgresPrefix) })
+	for name, value := range settings {
+		values[PostgresPrefix+name] = value
+	}
+	changed := ChangedKeys(before, values)
+	if len(changed) == 0 {
+		return nil
+	}
+	if len(values) == 0 { // Decoding a snapshot yields nil.
+		values = nil
+	}
+	return &Shared{Revision: revision + 1, Values: values, Changed: changed}
+}
+
+// ChangedKeys returns the sorted keys that only one of two maps has, or whose values differ.
+func ChangedKeys(before, after map[string]string) (keys []string) {
+	for key := range Values(after).With(before) {
+		was, had := before[key]
+		if is, has := after[key]; is != was || has != had {
+			keys = append(keys, key)
+		}
+	}
+	slices.Sort(keys)
+	return keys
 }
 
 // CheckSharedSize returns an error if the values exceed MaxSharedSize.
@@ -79,6 +114,8 @@ func (e *edit) share(c Command) error {
 	switch revision, _ := e.Shared.Current(); {
 	case next.Restored && !next.Replaces(e.Shared):
 		return nil
+	case e.convertsSettings():
+		return errors.New("an upgrade is under way; nothing was changed")
 	case next.Restored:
 		e.addEvent(Event{Kind: EventSharedRestored, Backend: c.Member, Detail: fmt.Sprint(next.Revision)})
 	case next.Revision != revision+1:
@@ -92,6 +129,14 @@ func (e *edit) share(c Command) error {
 	}
 	e.Shared = &next
 	return nil
+}
+
+// replaceSettings puts a result of WithSettings into effect, for another major version. next may be nil.
+func (e *edit) replaceSettings(next *Shared) {
+	if next != nil {
+		e.Shared = next
+		e.addEvent(Event{Kind: EventShared, Detail: shortList(next.Changed), Cause: &cause.Cause{Code: cause.Upgrade}})
+	}
 }
 
 // recordReversal records that an agent has reversed a local change of shared settings.

@@ -26,6 +26,9 @@ type Upgrade struct {
 	// SetAside names the old primary after a rollback by promotion, until it is rebuilt. Its data directory may share
 	// files with the new version, and must never be started.
 	SetAside string `json:"set_aside,omitempty"`
+	// Shared is the revision of the shared configuration that the commit puts into effect. It is nil if the upgrade
+	// changes no shared setting, and after the commit or a rollback. It requires SixthRelease.
+	Shared *Shared `json:"shared,omitempty"`
 }
 
 // Conversion is an agent's report that PhaseConvert has ended on its host.
@@ -56,6 +59,8 @@ type Rehearsal struct {
 	Notes []string      `json:"notes,omitempty"`
 	// Remaining is the work that the upgrade leaves to the operator.
 	Remaining []string `json:"remaining,omitempty"`
+	// Shared is the next revision of the shared configuration as this host needs it, or nil if it needs no change.
+	Shared *Shared `json:"shared,omitempty"`
 }
 
 // Upgrading returns the upgrade that is in progress or is being rolled back, or nil if there is none.
@@ -66,11 +71,20 @@ func (s *State) Upgrading() *Upgrade {
 	return nil
 }
 
+// convertsSettings reports whether an upgrade has based its settings on the current shared configuration, and may
+// still be committed.
+func (s *State) convertsSettings() bool {
+	u := s.Upgrading()
+	return s.Format >= SixthRelease && u != nil && !u.Committed && u.Failed == ""
+}
+
 // checkUpgrade returns an error if c cannot begin an upgrade of the primary old.
 func (e *edit) checkUpgrade(old *Backend, c Command) error {
-	switch {
+	switch revision, _ := e.Shared.Current(); {
 	case c.Upgrade == nil || c.Upgrade.Version <= 0 || c.Upgrade.MaxPause <= 0:
 		return errors.New("the command names no version or no limit for the pause")
+	case c.Upgrade.Shared != nil && c.Upgrade.Shared.Revision != revision+1:
+		return errors.New("the shared configuration has changed since the rehearsal")
 	case e.Disk != nil:
 		return errors.New("a server on a DRBD disk cannot be upgraded")
 	case c.Target == old.Name:
@@ -86,7 +100,7 @@ func (e *edit) checkUpgrade(old *Backend, c Command) error {
 func (e *edit) rollBackUpgrade(c Command) {
 	if u := e.Upgrading(); u != nil && !u.Committed && u.Failed == "" {
 		next := *u
-		next.Failed = c.Cause.Or(c.Reason)
+		next.Failed, next.Shared = c.Cause.Or(c.Reason), nil
 		e.Upgrade = &next
 	}
 }
@@ -109,8 +123,8 @@ func (e *edit) clearSetAside(name string) {
 	}
 }
 
-// commitUpgrade handles KindUpgraded. In this one entry, the converted data becomes the cluster's, and the standbys
-// cease to serve reads and to be candidates for a failover.
+// commitUpgrade handles KindUpgraded. In this one entry, the converted data and settings become the cluster's, and the
+// standbys cease to serve reads and to be candidates for a failover.
 func (e *edit) commitUpgrade(c Command) error {
 	switch {
 	case c.Expect == 0:
@@ -124,6 +138,8 @@ func (e *edit) commitUpgrade(c Command) error {
 	o.Phase, o.Since, u.Committed = PhaseRestart, e.at, true
 	e.Operation, e.Upgrade = &o, &u
 	e.addEvent(Event{Kind: EventUpgraded, Backend: o.Old, Detail: fmt.Sprint(u.Version)})
+	e.replaceSettings(u.Shared)
+	u.Shared = nil
 	e.suspendStrict()
 	e.Replaced, e.SystemID, e.Timeline, e.History, e.PrimaryTerms = e.SystemID, c.SystemID, c.Timeline, nil, nil
 	e.Sync, e.Guarantee, e.Logs, e.Marks = Sync{}, nil, nil, Marks{Lease: e.Marks.Lease}

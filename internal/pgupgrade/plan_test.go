@@ -124,10 +124,10 @@ func TestRefusal(t *testing.T) {
 			p.Set["archive_command"], f.RestoreCommand = "other", "cp /old/%f %p"
 		}, "old WAL archive"},
 		"command": {func(f *Facts, p *Plan, _ *Circumstances) { archives(f); p.BeforeArchiving = "true" }, ""},
-		"shared archive": {func(f *Facts, p *Plan, c *Circumstances) {
+		"no archive_command": {func(f *Facts, p *Plan, _ *Circumstances) {
 			archives(f)
-			p.BeforeArchiving, c.Shared = "true", []string{"archive_command"}
-		}, "which is shared"},
+			p.Unset = []string{"archive_command"}
+		}, "without an archive_command"},
 	} {
 		f, p, circumstances := &Facts{Primary: true, InstallUser: true, ArchiveMode: "off"}, debianPlan(""), &Circumstances{}
 		p.Set = map[string]string{}

@@ -3,10 +3,13 @@ package pgupgrade
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // Manual ends the message that refuses an installation.
@@ -86,8 +89,7 @@ const factsQuery = `SELECT json_build_object(
 // Circumstances are what Refusal needs to know beyond the server.
 type Circumstances struct {
 	LoseSlots   bool
-	ManagesSync bool     // pgproxy writes synchronous_standby_names
-	Shared      []string // PostgreSQL's settings in the shared configuration
+	ManagesSync bool // pgproxy writes synchronous_standby_names
 }
 
 // Refusal returns all reasons why the server must not be upgraded with the plan, or nil.
@@ -119,11 +121,10 @@ func (f *Facts) Refusal(p *Plan, c Circumstances) error {
 	refuse(p.BeforeArchiving == "" && !(elsewhere && changes("restore_command", f.RestoreCommand)),
 		"the new version starts again at timeline 1, so it must not use the old WAL archive; run pgproxy upgrade prepare again, "+
 			"with --set for archive_command and any restore_command, or with --before-archiving")
-	for _, name := range c.Shared {
-		_, set := p.Set[name]
-		suspended := p.BeforeArchiving != "" && (name == "archive_command" || name == "archive_library")
-		refuse(set || suspended || slices.Contains(p.Unset, name), "the upgrade changes %s, which is shared; move it to the servers' files with pgproxy config unset", name)
-	}
+	next := p.ConvertSettings(map[string]string{"archive_mode": f.ArchiveMode, "archive_command": f.ArchiveCommand, "archive_library": f.ArchiveLibrary})
+	maps.Copy(next, p.Set)
+	refuse(pgconf.IsOn(next["archive_mode"]) && !pgconf.Archives(next), "the new version would have archive_mode = on without an archive_command, "+
+		"and never remove WAL; run pgproxy upgrade prepare again, with --set for archive_command or archive_mode")
 	return errors.Join(all...)
 }
 

@@ -285,7 +285,7 @@ func (m *member) checkShared(ctx context.Context, doc *cluster.Shared) (warnings
 		warnings = append(warnings, w)
 	}
 	if m.agent != nil {
-		err = m.agent.CheckShared(ctx, doc)
+		warnings, err = append(warnings, m.agent.SharedWarnings(doc)...), m.agent.CheckShared(ctx, doc)
 	}
 	return warnings, err
 }

@@ -242,7 +242,10 @@ func (h upgradeHost) copyConfiguration(ctx context.Context, p *pgupgrade.Plan) e
 }
 
 // FinishUpgrade implements pgproxy upgrade finish.
-type FinishUpgrade struct{ Dialog }
+type FinishUpgrade struct {
+	Dialog
+	LoseWAL bool
+}
 
 // Run removes the directories that this host no longer needs, or continues an interrupted attempt.
 func (c *FinishUpgrade) Run(ctx context.Context) error {
@@ -260,15 +263,17 @@ func (c *FinishUpgrade) Run(ctx context.Context) error {
 		return nil
 	case !slices.ContainsFunc(h.status.Nodes, isStreaming):
 		return errors.New("no standby streams, so the old directories may still be needed; see pgproxy status")
-	case exists(filepath.Join(pgupgrade.Directory(h.cfg.DataDir), "archiving.json")):
-		return errors.New("the command of --before-archiving has not succeeded yet; see pgproxy status")
 	}
-	p, plan := h.plan, Plan{Heading: fmt.Sprintf("pgproxy will give up the upgrade of %s to PostgreSQL %d.", h.cfg.Name, h.plan.To)}
+	dirs := append(h.plan.Leftovers(h.cfg.Agent.Paths()), pgupgrade.Directory(h.cfg.DataDir))
+	archiving, err := c.archiveSteps(h)
+	if err = errors.Join(err, h.checkUnused(dirs)); err != nil {
+		return err
+	}
+	p, plan := h.plan, Plan{Heading: fmt.Sprintf("pgproxy will give up the upgrade of %s to PostgreSQL %d.", h.cfg.Name, h.plan.To), Steps: archiving}
 	if p.Switched && h.cfg.Agent.Paths() == p.New {
 		plan.Heading = fmt.Sprintf("pgproxy will finish the upgrade of %s to PostgreSQL %d.", h.cfg.Name, p.To)
 		plan.Add(Step{Title: "Write the new paths to " + ConfigFile, Do: func(context.Context) error { return c.writePaths(p) }})
 	}
-	dirs := append(p.Leftovers(h.cfg.Agent.Paths()), pgupgrade.Directory(h.cfg.DataDir))
 	plan.Add(Step{Title: "Delete these directories", Details: dirs, Do: func(context.Context) error {
 		return h.owner.As(func() error {
 			for _, dir := range dirs {

@@ -185,7 +185,7 @@ func (k *Keeper) archiveKept(ctx context.Context, v view) error {
 // (PostgreSQL manual, "Continuous Archiving").
 func (k *Keeper) runCommand(ctx context.Context, command, name string) (err error) {
 	if command == "" || command == "(disabled)" {
-		return errors.New("there is no archive_command, and the agent cannot use an archive_library")
+		return errNoCommand
 	}
 	placed, ready := filepath.Join(k.deps.Server.WALDir(), name), k.statusFile(name, ".ready")
 	if !disk.Exists(placed) {
@@ -201,8 +201,7 @@ func (k *Keeper) runCommand(ctx context.Context, command, name string) (err erro
 	}
 	defer file.Close()
 	before := pageHeaderOf(file)
-	command = strings.NewReplacer("%%", "%", "%p", filepath.Join("pg_wal", name), "%f", name).Replace(command)
-	if err := local.RunShell(ctx, command, k.deps.Server.DataDir(), k.deps.Server.ArchiveEnvironment(), CommandTimeout); err != nil {
+	if err := local.RunShell(ctx, expand(command, name), k.deps.Server.DataDir(), k.deps.Server.ArchiveEnvironment(), CommandTimeout); err != nil {
 		return err
 	}
 	// A standby recycles old segments regardless of their archive status. If the page header has changed, the

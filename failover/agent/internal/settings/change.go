@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // This file changes shared settings on the running server. ALTER SYSTEM accepts values with which no session can
@@ -62,6 +63,33 @@ func (k *Keeper) Check(ctx context.Context, doc *cluster.Shared) error {
 		}
 	}
 	return err
+}
+
+// Warnings returns what the operator should know before doc replaces the shared configuration. It returns nothing if
+// the server is not running.
+func (k *Keeper) Warnings(doc *cluster.Shared) []string {
+	if k.document() == nil || !k.deps.Idle() {
+		return nil
+	}
+	k.busy.Lock()
+	defer k.busy.Unlock()
+	// A file that cannot be read only costs the warning.
+	own, err := pgconf.Read(k.deps.ConfigFile())
+	file, fileErr := k.deps.AutoConf.Read()
+	archives := func(doc *cluster.Shared) bool {
+		entries, all := maps.Clone(file), maps.Clone(own)
+		maps.Copy(entries, k.record.wanted(doc))
+		for name, e := range entries {
+			if e.Set {
+				all[name] = e.Value
+			}
+		}
+		return pgconf.Archives(all)
+	}
+	if err != nil || fileErr != nil || !archives(k.document()) || archives(doc) {
+		return nil
+	}
+	return []string{"the values that remain stop WAL archiving; to keep it, share archive_mode and archive_command with pgproxy config set"}
 }
 
 // Try puts the settings of doc into effect on the running server, logs in, and undoes them again. It returns

@@ -51,6 +51,7 @@ type Deps struct {
 	Conn            query.Conn
 	AutoConf        File
 	DataDir         func() string
+	ConfigFile      func() string // returns the path of postgresql.conf
 	Connect         func(context.Context) (Session, error)
 	RestartSettings func(context.Context) (map[string]bool, error)
 	Log             *slog.Logger

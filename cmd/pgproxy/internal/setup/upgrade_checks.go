@@ -1,0 +1,137 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+)
+
+// This file keeps pgproxy upgrade finish from deleting what is still needed.
+
+// archivingWait is how long pgproxy upgrade finish --lose-wal waits for the agent's next attempt at --before-archiving.
+const archivingWait = time.Minute
+
+// archiveSteps returns an error while the agent has work left on the WAL archives. With LoseWAL, it returns the step that
+// gives up the old version's WAL instead.
+func (c *FinishUpgrade) archiveSteps(h upgradeHost) ([]Step, error) {
+	dataDir := h.cfg.DataDir
+	commandDone := func() error {
+		if pgupgrade.Pending(dataDir, pgupgrade.ArchivingRecord) {
+			return errors.New("the command of --before-archiving has not succeeded yet; see pgproxy status")
+		}
+		return nil
+	}
+	wal := filepath.Join(h.plan.Old.Data, "pg_wal")
+	switch {
+	case !h.plan.Switched || !pgupgrade.Pending(dataDir, pgupgrade.OldWALRecord):
+		return nil, commandDone()
+	case !c.LoseWAL:
+		return nil, fmt.Errorf("the last WAL of PostgreSQL %d in %s is not archived yet; see pgproxy status, or give it up with --lose-wal", h.plan.From, wal)
+	}
+	return []Step{{
+		Title: "Give up the unarchived WAL in " + wal, Details: []string{"the old backups cannot restore the last commits before the upgrade"},
+		Do: func(ctx context.Context) error {
+			err := h.owner.As(func() error { return os.RemoveAll(filepath.Join(pgupgrade.Directory(dataDir), pgupgrade.OldWALRecord)) })
+			for limit := time.Now().Add(archivingWait); err == nil && commandDone() != nil && time.Now().Before(limit); err = ctx.Err() {
+				time.Sleep(time.Second / 4)
+			}
+			return cmp.Or(err, commandDone())
+		},
+	}}, nil
+}
+
+// checkUnused returns an error if a setting of PostgreSQL or pgproxy names something in one of the directories.
+func (h upgradeHost) checkUnused(dirs []string) error {
+	// pgproxy.yaml counts as it will be after writePaths.
+	text, server := readText(ConfigFile), h.cfg.Agent.Paths()
+	if h.plan.Switched && server == h.plan.New {
+		text = h.plan.Rewrite(text)
+	}
+	f := configs.Parse(ConfigFile, []byte(text))
+	if len(f.Faults) > 0 {
+		return f.Faults
+	}
+	shared, err := member.SharedValues(h.cfg)
+	if err != nil {
+		return err
+	}
+	var users []string
+	err = h.owner.As(func() error {
+		settings, err := serverSettings(server)
+		for source, values := range map[string]map[string]string{"the server's ": settings, "the shared ": shared, filepath.Base(ConfigFile) + "'s ": configs.Texts(f.Config)} {
+			for _, name := range slices.Sorted(maps.Keys(values)) {
+				if dir := namedDirectory(values[name], server.Data, dirs); dir != "" {
+					users = append(users, fmt.Sprintf("%s%s needs %s", source, name, dir))
+				}
+			}
+		}
+		return err
+	})
+	if slices.Sort(users); err == nil && len(users) > 0 {
+		err = fmt.Errorf("%s; this command would delete that, so move the files elsewhere and change the settings first", strings.Join(users, ", "))
+	}
+	return err
+}
+
+// serverSettings returns the settings in a server's files, and an entry for each of those files.
+func serverSettings(server pgupgrade.Paths) (map[string]string, error) {
+	read := make(map[string]string)
+	files := pgconf.Files{List: pgconf.List, Read: func(path string) ([]byte, error) {
+		text, err := os.ReadFile(path)
+		if !errors.Is(err, fs.ErrNotExist) {
+			read["file "+path] = path
+		}
+		return text, err
+	}}
+	settings, err := files.Settings(cmp.Or(server.Config, filepath.Join(server.Data, "postgresql.conf")), filepath.Join(server.Data, "postgresql.auto.conf"))
+	maps.Copy(settings, read)
+	return settings, err
+}
+
+// absolutePath matches the paths in a list, a shell command or a YAML value.
+var absolutePath = regexp.MustCompile(`/[^\s'"` + "`" + `,:;|&<>(){}\[\]]*`)
+
+// namedDirectory returns the first of dirs in which a value names something, directly or through symbolic links, or "".
+// A value that is a relative path begins in the directory data.
+func namedDirectory(value, data string, dirs []string) string {
+	paths := absolutePath.FindAllString(value, -1)
+	if relative := data + "/" + value; value != "" && exists(relative) {
+		paths = append(paths, relative)
+	}
+	for _, dir := range dirs {
+		within := func(path, dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
+		// Deleting dir does not follow its last component.
+		deleted := filepath.Join(resolveLinks(filepath.Dir(dir)), filepath.Base(dir))
+		if slices.ContainsFunc(paths, func(path string) bool {
+			return within(filepath.Clean(path), dir) || within(resolveLinks(path), deleted)
+		}) {
+			return dir
+		}
+	}
+	return ""
+}
+
+// resolveLinks resolves the symbolic links in the part of an absolute path that exists.
+func resolveLinks(path string) string {
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		return resolved
+	}
+	if path = filepath.Clean(path); path == "/" {
+		return path
+	}
+	return filepath.Join(resolveLinks(filepath.Dir(path)), filepath.Base(path))
+}

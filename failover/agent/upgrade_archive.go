@@ -1,0 +1,87 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/archive"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
+	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+)
+
+// This file moves a primary from the old version's WAL archive to the new one's. The old data directory ends up with
+// the WAL that the archiver has not reached, and with WAL that pg_upgrade has written. No standby has the latter, so
+// it may be archived only after the commit (S14).
+
+// recordOldCommand records the archive_command of the running old version, if that archives WAL. The record is empty
+// for an archive_library.
+func (k *upgradeKeeper) recordOldCommand(ctx context.Context) error {
+	row, err := query.Row(ctx, k.a.server.Conn, `SELECT current_setting('archive_mode'),
+		CASE WHEN current_setting('archive_library', true) <> '' THEN '' ELSE current_setting('archive_command') END`)
+	switch {
+	case err != nil:
+		return fmt.Errorf("read archive_command: %w", err)
+	case row[0] == "off":
+		return disk.Remove(k.path(pgupgrade.OldWALRecord))
+	}
+	return disk.Write(k.path(pgupgrade.OldWALRecord), []byte(row[1]))
+}
+
+// skipOldWAL removes an empty record if the stopped old server has archived every commit. The agent cannot run an
+// archive_library, and no restore needs the WAL of pg_upgrade.
+func (k *upgradeKeeper) skipOldWAL(h *pgupgrade.Host) error {
+	command, err := os.ReadFile(k.path(pgupgrade.OldWALRecord))
+	if ready, listErr := datadir.ReadyFiles(h.Old.Data); err != nil || listErr != nil || len(command)+len(ready) > 0 {
+		return nil // archiveOldWAL reports the errors
+	}
+	return disk.Remove(k.path(pgupgrade.OldWALRecord))
+}
+
+// beginArchiving archives the old version's last WAL, runs the operator's command, and then gives the server its archive
+// settings. After that command, a backup tool may refuse WAL of the old version.
+func (k *upgradeKeeper) beginArchiving(ctx context.Context, h *pgupgrade.Host) error {
+	err := k.archiveOldWAL(ctx, h)
+	if err != nil {
+		err = fmt.Errorf("the last WAL of PostgreSQL %d is not archived yet: %w; repair the old archive, or give that WAL up with pgproxy upgrade finish --lose-wal", h.From, err)
+	} else if err = k.resumeArchiving(ctx, h); err != nil {
+		err = fmt.Errorf("no WAL is archived until the command of --before-archiving succeeds: %w", err)
+	}
+	if k.failure.Store(nil); err != nil {
+		k.failure.Store(new(err.Error()))
+	}
+	return err
+}
+
+func (k *upgradeKeeper) archiveOldWAL(ctx context.Context, h *pgupgrade.Host) error {
+	command, err := os.ReadFile(k.path(pgupgrade.OldWALRecord))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err == nil {
+		err = archive.Drain(ctx, h.Old.Data, string(command), k.a.server.ArchiveEnvironment())
+	}
+	if err != nil {
+		return err
+	}
+	k.a.log.Info("archived the last WAL of the old version", "version", h.From)
+	return disk.Remove(k.path(pgupgrade.OldWALRecord))
+}
+
+func (k *upgradeKeeper) resumeArchiving(ctx context.Context, h *pgupgrade.Host) error {
+	if !k.archiving.Active() {
+		return nil
+	}
+	if err := local.RunShell(ctx, h.BeforeArchiving, h.New.Data, k.a.server.ArchiveEnvironment(), archive.CommandTimeout); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout)
+	defer cancel()
+	return k.archiving.Undo(ctx)
+}

@@ -1,0 +1,93 @@
+package cluster
+
+import (
+	"reflect"
+	"testing"
+	"time"
+)
+
+// upgradeTest applies commands to a cluster whose primary h1 has the system identifier 7 and timeline 3.
+type upgradeTest struct {
+	*testing.T
+	State
+}
+
+func newUpgradeTest(t *testing.T, shared map[string]string) *upgradeTest {
+	u := &upgradeTest{t, State{Epoch: 1, Format: SixthRelease, Primary: "h1", SystemID: 7, Timeline: 3, History: []Fork{{1, 10}, {2, 20}}, Shared: &Shared{Revision: 4, Values: shared}}}
+	for _, name := range []string{"h1", "h2", "h3"} {
+		u.Backends = append(u.Backends, Backend{Name: name, Agent: name, Status: StatusUp, Role: RoleStandby})
+	}
+	u.Backends[0].Role = RolePrimary
+	return u
+}
+
+func (u *upgradeTest) try(c Command) (err error) {
+	c.Expect = u.Epoch
+	u.State, err = Apply(u.State, c)
+	return err
+}
+
+// apply also checks that each state survives a snapshot.
+func (u *upgradeTest) apply(all ...Command) {
+	u.Helper()
+	for _, c := range all {
+		if err := u.try(c); err != nil {
+			u.Fatal(err)
+		}
+		data, _ := EncodeState(u.State) // DecodeState fails without data.
+		if read, err := DecodeState(data); err != nil || !reflect.DeepEqual(read.Upgrade, u.Upgrade) || !reflect.DeepEqual(read.Shared, u.Shared) {
+			u.Fatalf("after %s, a snapshot has %+v and %+v (%v), want %+v and %+v", c, read.Upgrade, read.Shared, err, u.Upgrade, u.Shared)
+		}
+	}
+}
+
+func beginUpgrade(shared *Shared) Command {
+	return Command{Kind: KindBegin, Operation: MajorUpgrade, Backend: "h1", Target: "h2", Upgrade: &Upgrade{Version: 18, MaxPause: time.Minute, Shared: shared}}
+}
+
+// convert brings an upgrade to PhaseConvert.
+func (u *upgradeTest) convert(settings map[string]string) {
+	u.Helper()
+	u.apply(beginUpgrade(u.Shared.WithSettings(settings)))
+	for _, phase := range []Phase{PhaseDrain, PhaseBarrier, PhaseStop, PhaseConvert} {
+		u.apply(Command{Kind: KindAdvance, Phase: phase})
+	}
+}
+
+func (u *upgradeTest) wantShared(when string, revision uint64, values map[string]string) {
+	u.Helper()
+	if u.Shared.Revision != revision || !reflect.DeepEqual(u.Shared.Values, values) {
+		u.Errorf("%s, the shared configuration is %+v, want revision %d with %v", when, u.Shared, revision, values)
+	}
+}
+
+var upgraded = Command{Kind: KindUpgraded, SystemID: 8, Timeline: 1}
+
+func TestUpgradeChangesSharedSettingsAtCommit(t *testing.T) {
+	old := map[string]string{"pool.size": "5", "postgresql.archive_command": "old", "postgresql.removed": "0"}
+	next, change := map[string]string{"archive_command": "new"}, Command{Kind: KindShare, Shared: &Shared{Revision: 5}}
+
+	u := newUpgradeTest(t, old)
+	u.convert(next)
+	if err := u.try(change); err == nil {
+		t.Error("config set succeeds during the upgrade, want an error")
+	}
+	u.wantShared("before the commit", 4, old)
+	u.apply(upgraded)
+	u.wantShared("after the commit", 5, map[string]string{"pool.size": "5", "postgresql.archive_command": "new"})
+
+	u = newUpgradeTest(t, old)
+	u.convert(next)
+	u.apply(Command{Kind: KindAdvance, Phase: PhaseRestart, Reason: "it has failed"})
+	u.wantShared("after a rollback", 4, old)
+	u.apply(change)
+
+	u = newUpgradeTest(t, old)
+	begin := beginUpgrade(u.Shared.WithSettings(next))
+	if u.apply(change); u.try(begin) == nil {
+		t.Error("an upgrade begins with settings from an earlier revision, want an error")
+	}
+	if begin.Known(&State{Format: FifthRelease}) {
+		t.Error("level 9 accepts an upgrade with shared settings, want it refused")
+	}
+}
