@@ -317,6 +317,9 @@ func (p *pass) advance(to cluster.Phase, candidate, reason string) {
 	if candidate != "" {
 		c.Chosen, c.Slots = p.syncStandbysFor(candidate), p.planSlots(candidate)
 	}
+	if to == cluster.PhaseRestart && p.crashedInUpgrade() {
+		c.Upgrade = &cluster.Upgrade{Crashed: true}
+	}
 	c.Forced = to == cluster.PhaseDrain && p.storageFails(p.state.Operation)
 	// Record the servers' WAL positions for a later leader. That is unnecessary in PhaseDrain, when the
 	// cluster still has a primary.

@@ -19,6 +19,13 @@ func (p *pass) whyNoUpgrade(o *cluster.Operation) string {
 	return ""
 }
 
+// crashedInUpgrade reports whether the old primary of the upgrade in progress has stopped without a clean shutdown.
+func (p *pass) crashedInUpgrade() bool {
+	l := p.agentReport(p.state.Backend(p.state.Operation.Old))
+	return p.state.Upgrading() != nil && p.state.Format >= cluster.SixthRelease && l != nil && l.SystemID != 0 && !l.Clean &&
+		(l.Server == cluster.ServerStopped || l.Server == cluster.ServerBusy)
+}
+
 // consumerWait is how much longer than hold.drain an upgrade waits for the consumers of logical slots. Many confirm
 // their position every 10 s.
 const consumerWait = 11 * time.Second

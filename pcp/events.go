@@ -116,6 +116,8 @@ type Change struct {
 	NoWrites float64   `json:"no_writes_seconds"` // duration of the write outage in seconds
 	Lost     *Loss     `json:"lost"`              // data that To did not receive; null if that cannot be determined
 	Unknown  string    `json:"unknown,omitempty"` // why Lost is null
+	// EmptiedUnlogged is true if the rollback of an upgrade has emptied the unlogged tables. Lost does not count their rows.
+	EmptiedUnlogged bool `json:"emptied_unlogged,omitempty"`
 }
 
 // KindOutage is the Kind of a Change that is an outage without a failover or switchover.
@@ -136,8 +138,8 @@ func newChange(s *cluster.State, c cluster.Change) Change {
 	}
 	return Change{
 		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: kind, Reason: reason,
-		Summary: summary,
-		By:      operatorOf(c.Cause, c.Reason), NoWrites: c.NoWrites.Seconds(), Lost: c.Lost, Unknown: unknownLoss(s, c),
+		Summary: summary, EmptiedUnlogged: c.EmptiedUnlogged(),
+		By: operatorOf(c.Cause, c.Reason), NoWrites: c.NoWrites.Seconds(), Lost: c.Lost, Unknown: unknownLoss(s, c),
 	}
 }
 

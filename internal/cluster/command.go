@@ -233,7 +233,7 @@ type Command struct {
 	Shared  *Shared   `json:"shared,omitempty"`  // used by KindShare
 	Logical *Logical  `json:"logical,omitempty"` // used by KindLogical
 	Slots   *SlotPlan `json:"slots,omitempty"`   // used by a KindAdvance to PhasePromote
-	Upgrade *Upgrade  `json:"upgrade,omitempty"` // Version, MaxPause and Shared, for the KindBegin of a MajorUpgrade
+	Upgrade *Upgrade  `json:"upgrade,omitempty"` // Version, MaxPause and Shared, for the KindBegin of a MajorUpgrade; Crashed, for a KindAdvance
 	// Cause takes the place of Reason. The kinds that record an error message ignore it: KindFault,
 	// KindRecoverFailed, and KindRestartStandby with Off. See Command.For.
 	Cause *cause.Cause `json:"cause,omitempty"`
@@ -262,7 +262,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 func (c Command) requiredFormat() int {
 	switch {
 	case c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits),
-		c.Cause.Is(cause.CertificateRejected), c.Upgrade != nil && c.Upgrade.Shared != nil:
+		c.Cause.Is(cause.CertificateRejected), c.Upgrade != nil && (c.Upgrade.Shared != nil || c.Upgrade.Crashed):
 		return SixthRelease
 	case c.Kind >= KindMarks, c.Cause != nil, c.Shared != nil, c.Logical != nil, c.Slots != nil, c.Upgrade != nil,
 		c.Kind == KindClearPrimary && c.Override:
@@ -347,6 +347,9 @@ func (c Command) String() string {
 		fmt.Fprintf(&b, " to %s", c.Phase)
 		if c.Chosen != nil {
 			fmt.Fprintf(&b, ", guaranteed by %s", c.Chosen)
+		}
+		if c.Upgrade != nil && c.Upgrade.Crashed {
+			b.WriteString(" after a crash")
 		}
 		if c.Slots != nil && len(c.Slots.Lose) > 0 {
 			fmt.Fprintf(&b, ", without the slots %s", shortList(c.Slots.Lose))

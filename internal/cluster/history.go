@@ -37,6 +37,11 @@ type Change struct {
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
 }
 
+// EmptiedUnlogged reports whether the change is the rollback of an upgrade that has emptied the unlogged tables.
+func (c Change) EmptiedUnlogged() bool {
+	return c.Upgrade != nil && !c.Upgrade.Committed && (c.From != c.To || c.Upgrade.Crashed)
+}
+
 // Loss is the amount of WAL that a former primary had and the new primary does not have. That WAL is
 // discarded, whether or not its commits were acknowledged.
 type Loss struct {

@@ -27,6 +27,7 @@ var addedInSixthRelease = []string{
 	"cluster.CatchUp limited,omitempty bool",
 	"cause.Code = certificate_rejected",
 	"cluster.Upgrade shared,omitempty *cluster.Shared",
+	"cluster.Upgrade crashed,omitempty bool",
 }
 
 // TestLevel9IsFrozen compares the fields and values of State and Command with those of release 1.1.0. A member with

@@ -29,6 +29,9 @@ type Upgrade struct {
 	// Shared is the revision of the shared configuration that the commit puts into effect. It is nil if the upgrade
 	// changes no shared setting, and after the commit or a rollback. It requires SixthRelease.
 	Shared *Shared `json:"shared,omitempty"`
+	// Crashed is true if a rollback has started the old primary after a crash, which empties unlogged tables. It requires
+	// SixthRelease.
+	Crashed bool `json:"crashed,omitempty"`
 }
 
 // Conversion is an agent's report that PhaseConvert has ended on its host.
@@ -101,6 +104,7 @@ func (e *edit) rollBackUpgrade(c Command) {
 	if u := e.Upgrading(); u != nil && !u.Committed && u.Failed == "" {
 		next := *u
 		next.Failed, next.Shared = c.Cause.Or(c.Reason), nil
+		next.Crashed = c.Upgrade != nil && c.Upgrade.Crashed
 		e.Upgrade = &next
 	}
 }

@@ -91,3 +91,25 @@ func TestUpgradeChangesSharedSettingsAtCommit(t *testing.T) {
 		t.Error("level 9 accepts an upgrade with shared settings, want it refused")
 	}
 }
+
+func TestRollbackEmptiesUnloggedTables(t *testing.T) {
+	for _, c := range []struct {
+		end      Command
+		primary  string
+		timeline uint32
+		want     bool
+	}{
+		{upgraded, "h1", 1, false},
+		{Command{Kind: KindAdvance, Phase: PhaseRestart, Reason: "failed"}, "h1", 3, false},
+		{Command{Kind: KindAdvance, Phase: PhaseRestart, Reason: "failed", Upgrade: &Upgrade{Crashed: true}}, "h1", 3, true},
+		{Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h2", Reason: "failed"}, "h2", 4, true},
+	} {
+		u := newUpgradeTest(t, nil)
+		u.convert(nil)
+		u.apply(c.end)
+		u.apply(Command{Kind: KindAdoptPrimary, Backend: c.primary, Timeline: c.timeline, SystemID: u.SystemID})
+		if got := u.LastChange().EmptiedUnlogged(); got != c.want {
+			t.Errorf("after %s, EmptiedUnlogged() = %t, want %t", c.end, got, c.want)
+		}
+	}
+}

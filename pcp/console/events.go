@@ -188,7 +188,8 @@ Columns:
   NO WRITES  duration of the outage, from the old primary's first missed response or from the
              operator's command until the new primary accepted writes
   LOST       committed transactions that the new primary did not receive, and the amount
-             of WAL that was discarded
+             of WAL that was discarded; "unlogged" if the rollback of an upgrade has kept
+             every commit, but emptied the unlogged tables
 
 The loss is usually unknown until the old primary is back. A line below the table then gives the
 reason.`,
@@ -224,13 +225,18 @@ func historyTable(changes []pcp.Change, v view) string {
 		{name: "LOST", alignRight: true},
 		{name: "WHY", minWidth: 30, cutAtEnd: true},
 	}
-	rows, unknown := make([][]string, len(changes)), ""
+	rows, notes := make([][]string, len(changes)), ""
 	for i, c := range changes {
 		lost, pause := "unknown", "unknown"
 		if c.From != "" && c.Unknown != "" {
-			unknown += fmt.Sprintf("data loss for the change at %s is unknown: %s\n", timestamp(c.At), printable(c.Unknown))
+			notes += fmt.Sprintf("data loss for the change at %s is unknown: %s\n", timestamp(c.At), printable(c.Unknown))
 		}
-		if l := c.Lost; l != nil && l.Transactions == 0 {
+		if c.EmptiedUnlogged {
+			notes += fmt.Sprintf("the rollback at %s has emptied all unlogged tables\n", timestamp(c.At))
+		}
+		if l := c.Lost; l != nil && l.Transactions == 0 && c.EmptiedUnlogged {
+			lost = "unlogged"
+		} else if l != nil && l.Transactions == 0 {
 			lost = "nothing"
 		} else if l != nil {
 			lost = fmt.Sprintf("%d (%s)", l.Transactions, size(l.Bytes))
@@ -241,8 +247,8 @@ func historyTable(changes []pcp.Change, v view) string {
 		}
 		rows[i] = []string{timestamp(c.At), cmp.Or(c.From, "none"), c.To, decimal(c.Timeline), pause, lost, changeReason(c)}
 	}
-	if unknown != "" {
-		unknown = "\n" + unknown
+	if notes != "" {
+		notes = "\n" + notes
 	}
-	return v.table(columns, rows) + unknown
+	return v.table(columns, rows) + notes
 }
