@@ -156,6 +156,8 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 		return cause.Quote("pgproxy does not manage failover")
 	case p.state.FailoverOff:
 		return cause.Quote("failover is off")
+	case p.state.OldVersion() != nil && !slices.ContainsFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Name != old.Name && !b.Rebuild }):
+		return &cause.Cause{Code: cause.NoneUpgraded, Primary: old.Name}
 	}
 	if other := p.otherHost(old); other != nil {
 		return cause.Quote(p.whyNotMoved(old, other))

@@ -136,7 +136,7 @@ func finishDetachPhase(p *pass) {
 // The argument late is true once the standbys have had detachWait to report.
 func (p *pass) waitForCandidate(old *cluster.Backend, late bool, why *cause.Cause) {
 	waited, tried := p.sinceRestartAllowed()
-	if seen, ok := p.readyObservation(old); ok && seen.Role == cluster.RolePrimary && seen.Timeline == p.state.Timeline {
+	if seen, ok := p.readyObservation(old); ok && seen.Role == cluster.RolePrimary && seen.Timeline == p.state.Timeline && !p.state.Forsaken(old.Name) {
 		p.endFor(cause.PrimaryIsBack, old, why)
 		return
 	}

@@ -10,7 +10,7 @@ func beginRebuilds(p *pass) {
 		return
 	}
 	for _, b := range p.activeBackends() {
-		if b.Rebuild && b.Name != p.state.Primary && p.agentReport(b) != nil {
+		if b.Rebuild && b.Name != p.state.Primary && p.agentReport(b) != nil && !p.state.Forsaken(b.Name) && !p.awaitsFirstRebuild(b) {
 			p.propose(cluster.Command{Kind: cluster.KindRecover, Backend: b.Name, Reason: "it is marked to be rebuilt"})
 		}
 	}

@@ -13,7 +13,7 @@ import (
 // that responds with an error is not down (S4).
 func markBackendsDown(p *pass) {
 	for _, b := range p.activeBackends() {
-		if l := p.views[b.Name]; l.down && !p.restored(b) && !p.failoverImminent(b) && !p.hasNoServer(b) && !p.state.Restarting(b.Name) {
+		if l := p.views[b.Name]; l.down && !p.restored(b) && !p.state.Forsaken(b.Name) && !p.failoverImminent(b) && !p.hasNoServer(b) && !p.state.Restarting(b.Name) {
 			if p.stoppedForSwitchover(b) {
 				p.propose(cluster.Command{Kind: cluster.KindSetStatus, Backend: b.Name, Status: cluster.StatusDown, Switchover: true})
 			} else {

@@ -173,6 +173,8 @@ func (s *script) operator(t *testing.T, d *datadriven.TestData) string {
 			c.Kind, c.Backend = cluster.KindRecover, w[1]
 		case "adopt":
 			c.Kind, c.Backend, c.Renew, c.Timeline, c.SystemID = cluster.KindAdoptPrimary, w[1], true, 1, 7
+		case "downgrade":
+			c.Kind, c.Backend, c.Due, c.Expect = cluster.KindDowngrade, w[1], w[1:], s.state.Epoch
 		case "accept":
 			c.Kind, c.Backend = cluster.KindAcceptLoss, w[1]
 		case "remove":

@@ -76,3 +76,15 @@ func finishConvertPhase(p *pass) {
 	}
 	p.advance(cluster.PhasePromote, o.Target, why)
 }
+
+// awaitsFirstRebuild reports whether the rebuild of b has to wait for that of the standby that restores failover after an
+// upgrade. Copies that share the primary's disk and network would all end late. No rebuild waits for one that cannot proceed.
+func (p *pass) awaitsFirstRebuild(b *cluster.Backend) bool {
+	old := p.state.OldVersion()
+	if old == nil || old.Standby == b.Name {
+		return false
+	}
+	first := p.state.Backend(old.Standby)
+	return first != nil && first.Rebuild && first.Status != cluster.StatusDetached && (first.Recovery == nil || first.Recovery.Failed == "") &&
+		p.in.Now.Sub(p.in.goneAt(first.Agent)) < detachWait
+}

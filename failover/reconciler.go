@@ -293,7 +293,7 @@ func logLevel(c cluster.Command) slog.Level {
 		if !c.Off {
 			return slog.LevelError
 		}
-	case cluster.KindAcceptLoss, cluster.KindImpostor, cluster.KindTakeover, cluster.KindRestored:
+	case cluster.KindAcceptLoss, cluster.KindImpostor, cluster.KindTakeover, cluster.KindRestored, cluster.KindDowngrade:
 		return slog.LevelWarn
 	case cluster.KindGuarantee:
 		if c.Chosen != nil && len(c.Chosen.Names) == 0 {

@@ -33,6 +33,8 @@ type nodeRequest struct {
 	// AcceptLoss allows promote to replace a lost primary with a standby that may be missing acknowledged
 	// commits.
 	AcceptLoss bool `json:"accept_loss,omitempty"`
+	// HostOff confirms that the lost primary's host is off. AcceptLoss needs it to return to an old major version.
+	HostOff bool `json:"host_off,omitempty"`
 	// LoseSlots lets promote switch over at once, although protected logical slots have no ready copy.
 	LoseSlots bool `json:"lose_slots,omitempty"`
 	// For is the planned duration of a detach, in seconds.
@@ -72,6 +74,9 @@ func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
 	}
 	if o.AcceptLoss && (r.verb != "promote" || o.Wait != 0) {
 		return o, httpErrorf(http.StatusBadRequest, "accept_loss is only valid for promote, and not together with wait_seconds")
+	}
+	if o.HostOff && !o.AcceptLoss {
+		return o, httpErrorf(http.StatusBadRequest, "host_off is only valid together with accept_loss")
 	}
 	if o.LoseSlots && r.verb != "promote" {
 		return o, httpErrorf(http.StatusBadRequest, "lose_slots is only valid for promote")

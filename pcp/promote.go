@@ -21,7 +21,7 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 		return err
 	}
 	if o.AcceptLoss {
-		return s.acceptLoss(ctx, r, o.Node)
+		return s.acceptLoss(ctx, r, o.Node, o.HostOff)
 	}
 	if err := s.checkPromote(ctx, o.Node); err != nil {
 		return err
@@ -86,19 +86,29 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 // acceptLoss promotes a standby after the primary was lost, even though the standby may be missing
 // acknowledged commits. It waits up to promoteWait for the standby to become the primary, and fails if
 // another primary is up first.
-func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error {
+func (s *Server) acceptLoss(ctx context.Context, r *request, node string, hostOff bool) error {
 	if s.deps.Patroni {
 		return usePatroni("failover")
 	}
 	if !s.deps.Cluster.State().FailsOver(s.deps.Managed) {
 		return conflict("promote requires failover.mode: managed, and servers with agents")
 	}
+	c := cluster.Command{Kind: cluster.KindAcceptLoss, Backend: node}
+	if state := s.deps.Cluster.State(); hostOff || state.OldVersion() != nil {
+		reports, err := s.deps.reports(ctx)
+		if err == nil {
+			c, err = downgradeCommand(state, reports, s.presentMembers(), node, hostOff)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	slots, _ := s.deps.currentSlots(ctx) // the primary is lost, so these are the recorded slots
 	if err := s.sendSlotWarnings(r, node, slotWarnings(slots, nil, node)); err != nil {
 		return err
 	}
 	before := s.deps.Cluster.State().Epoch
-	if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAcceptLoss, Backend: node}); err != nil {
+	if _, _, err := s.propose(ctx, r, c); err != nil {
 		return err
 	}
 	limit := time.Now().Add(promoteWait)

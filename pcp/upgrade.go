@@ -44,7 +44,9 @@ type UpgradePlan struct {
 	From      int      `json:"from"`
 	To        int      `json:"to"`
 	Primary   string   `json:"primary"`
-	Standbys  []string `json:"standbys"` // the first is promoted in a rollback
+	Standbys  []string `json:"standbys"` // the first is promoted in a rollback, and is rebuilt first
+	// CopyBytes is the size of the data that each standby must copy. It is 0 if the primary's member runs release 1.1.0.
+	CopyBytes uint64   `json:"copy_bytes,omitempty"`
 	Pause     float64  `json:"pause_seconds"`
 	Notes     []string `json:"notes"`
 	// Remaining is the work that the upgrade leaves to the operator, such as indexes to rebuild.
@@ -267,7 +269,14 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 		}
 		return b.Preference.Priority()
 	}
-	slices.SortStableFunc(plan.Standbys, func(a, b string) int { return priority(b) - priority(a) })
+	// With synchronous replication, only a standby that may confirm commits restores failover.
+	confirms := func(name string) int {
+		if priority(name) == 0 || state.Guarantee != nil && state.Backend(name).Preference.Async {
+			return 0
+		}
+		return 1
+	}
+	slices.SortStableFunc(plan.Standbys, func(a, b string) int { return cmp.Or(confirms(b)-confirms(a), priority(b)-priority(a)) })
 	if err == nil && priority(plan.Standbys[0]) == 0 {
 		err = conflict("a rollback needs a standby that may be promoted and is not delayed")
 	}
@@ -306,6 +315,7 @@ func (run *upgradeRun) rehearse(ctx context.Context, plan UpgradePlan) (UpgradeP
 		err = conflict("writes would wait about %v, but --max-pause is %v", pause, limit)
 	}
 	plan.From, plan.Pause, plan.Remaining = primary.From, pause.Seconds(), primary.Remaining
+	plan.CopyBytes = primary.Bytes
 	plan.Notes = append([]string{
 		"Until a standby is rebuilt, new commits have only one copy, there is no failover, and the primary serves all reads.",
 		fmt.Sprintf("A failure or a pause of more than %v returns to PostgreSQL %d with every commit.", limit, plan.From),

@@ -54,7 +54,8 @@ func (a *Agent) sharedForServer() *cluster.Shared {
 		return nil
 	}
 	doc := a.deps.Shared() // Read it first, because the command that replaces it also changes the version.
-	if u, version := a.deps.State().Upgrade, a.server.Layout().Version/10000; u != nil && u.Committed && version != 0 && version < u.Version {
+	if u, version := a.deps.State().Upgrade, a.server.Layout().Version/10000; u != nil && version != 0 &&
+		(u.Committed && version < u.Version || u.Downgraded && version >= u.Version) {
 		return nil
 	}
 	return doc

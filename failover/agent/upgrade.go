@@ -53,8 +53,14 @@ func (k *upgradeKeeper) load() error {
 // files reads the records of the upgrade.
 func (k *upgradeKeeper) files() (f UpgradeFiles, err error) {
 	p, err := pgupgrade.ReadPlan(k.a.deps.DataDir)
-	if p == nil || p.Switched && k.a.Paths() != p.Old {
+	if p == nil {
 		return UpgradeFiles{Known: err == nil}, err
+	}
+	if p.Switched && k.a.Paths() != p.Old {
+		if f.Known, f.Switched = true, p.To; k.keepsOldData(p) {
+			f.Kept = p.From
+		}
+		return f, nil
 	}
 	recorded, err := disk.ReadJSON[UpgradeFiles](k.path("progress.json"))
 	if recorded != nil {
@@ -108,6 +114,9 @@ func (k *upgradeKeeper) runStep(ctx context.Context, t *task) error {
 	case ActionUndoConvert:
 		return k.undo(ctx, t, h, f)
 	default:
+		if t.step.Back {
+			return k.switchBack(ctx, t, h)
+		}
 		return k.switchVersion(ctx, h, f)
 	}
 }
@@ -188,6 +197,9 @@ func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f 
 			return err
 		}
 	} else if err := k.install(h); err != nil {
+		return err
+	}
+	if err := k.saveForDowngrade(); err != nil {
 		return err
 	}
 	// A rebuild takes its configuration files from the saved copy.

@@ -104,7 +104,7 @@ func (k *upgradeKeeper) rehearse(ctx context.Context, h *pgupgrade.Host, loseSlo
 	if err := errors.Join(k.checkDirectories(h.Plan, facts.Bytes), facts.Refusal(h.Plan, k.circumstances(loseSlots))); err != nil {
 		return r, err
 	}
-	if r.From = h.From; facts.Primary {
+	if r.From, r.Bytes = h.From, facts.Bytes; facts.Primary {
 		r.Notes = facts.Notes(h.Plan)
 	}
 	r.Pause, err = h.Rehearse(ctx, facts)

@@ -92,6 +92,8 @@ const (
 	UpgradeTouched Code = "upgrade_touched"
 	UpgradeFailed  Code = "upgrade_failed"
 	OnlyCopy       Code = "only_copy"
+	NoneUpgraded   Code = "none_upgraded"
+	Downgraded     Code = "downgraded"
 )
 
 // The reasons why one of two members continues alone.

@@ -34,6 +34,8 @@ var Wording = map[Code]string{
 	Upgraded:       "the cluster has a new major version now",
 	UpgradeTouched: "the upgrade may have changed its files",
 	UpgradeFailed:  "the upgrade failed",
+	NoneUpgraded:   "no standby has the new major version yet; start {primary}, or if its host is destroyed, see upgrades.md on returning to the old version",
+	Downgraded:     "the cluster has returned to the old major version, without the commits since the upgrade",
 	OnlyCopy:       "only {standby} has all commits, and it cannot be promoted: {inner}",
 }
 

@@ -104,6 +104,7 @@ var backendCommands = map[Kind]func(*edit, *Backend, Command) error{
 	KindImpostor:      (*edit).recordImpostor,
 	KindRestored:      (*edit).quarantineRestored,
 	KindReversed:      (*edit).recordReversal,
+	KindDowngrade:     (*edit).downgrade,
 }
 
 func (e *edit) apply(c Command) error {

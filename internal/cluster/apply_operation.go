@@ -353,5 +353,6 @@ func (e *edit) recovered(b *Backend, c Command) error {
 	e.setFlushed(e.Marks.Flushed, b.Name)
 	e.suspendAfterRebuild(b)
 	e.clearSetAside(b.Name)
+	e.forgetOldVersion()
 	return nil
 }

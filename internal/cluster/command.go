@@ -105,6 +105,9 @@ const (
 	// KindForgetSlots acknowledges the loss of the logical slots in Due.
 	KindForgetSlots
 	KindUpgraded // commits the upgrade in progress with the SystemID and Timeline of the converted data; requires Expect
+	// KindDowngrade gives up a committed upgrade, and begins a failover to Backend. Due lists the standbys that still have
+	// the old version's data. It requires Expect.
+	KindDowngrade
 )
 
 var kindNames = []string{
@@ -155,6 +158,7 @@ var kindNames = []string{
 	KindLogical:        "logical slots",
 	KindForgetSlots:    "forget slots",
 	KindUpgraded:       "upgraded",
+	KindDowngrade:      "downgrade",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -214,7 +218,7 @@ type Command struct {
 	Disk   *DiskChange `json:"disk,omitempty"` // used by KindDisk
 	// The following fields require FourthRelease.
 	SQLState string   `json:"sqlstate,omitempty"` // used by KindOutage
-	Due      []string `json:"due,omitempty"`      // used by KindRestart, KindReversed and KindForgetSlots
+	Due      []string `json:"due,omitempty"`      // used by KindRestart, KindReversed, KindForgetSlots and KindDowngrade
 	// Forced is set in a KindAdvance to PhaseDrain if the old primary cannot write its files, so that no
 	// clean shutdown is attempted.
 	Forced bool   `json:"forced,omitempty"`
@@ -261,7 +265,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits),
+	case c.Kind >= KindDowngrade, c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits, cause.NoneUpgraded),
 		c.Cause.Is(cause.CertificateRejected), c.Upgrade != nil && (c.Upgrade.Shared != nil || c.Upgrade.Crashed):
 		return SixthRelease
 	case c.Kind >= KindMarks, c.Cause != nil, c.Shared != nil, c.Logical != nil, c.Slots != nil, c.Upgrade != nil,
@@ -373,7 +377,7 @@ func (c Command) String() string {
 			b.WriteString(" off")
 		}
 	case KindOutbox, KindMarks, KindRestored, KindShare, KindReversed, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
-		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindUnknown:
+		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindDowngrade, KindUnknown:
 	case KindLogical:
 		fmt.Fprintf(&b, ": %s", c.Logical.describe())
 	case KindForgetSlots:

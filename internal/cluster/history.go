@@ -91,12 +91,18 @@ func (e *edit) recordChange(before *State, c Command) {
 		// when the old primary went down.
 		change.NoWrites = e.at.Sub(old.Since)
 	}
-	if change.Kind == MajorUpgrade {
-		change.Upgrade = e.Upgrade
+	if e.Forsaken(change.From) {
+		change.Kind = MajorUpgrade
+	}
+	if change.Kind == MajorUpgrade && e.Upgrade != nil {
+		change.Upgrade = new(*e.Upgrade)
+		change.Upgrade.Old = nil // The settings may be large or secret.
 	}
 	replaced := c.Override && (before.SystemID != e.SystemID || before.Timeline > e.Timeline) || c.Renew && e.Format >= FifthRelease
 	if replaced && change.From != "" {
 		change.Unknown, change.UnknownCause = e.stored(&cause.Cause{Code: cause.DataReplaced, Backend: change.To})
+	} else if e.Forsaken(change.From) {
+		change.UnknownCause = &cause.Cause{Code: cause.Downgraded}
 	} else if before.Restored {
 		change.Unknown, change.UnknownCause = e.stored(&cause.Cause{Code: cause.OldWALGone, Backend: change.From})
 	} else if o := before.Operation; change.From == change.To || o != nil && o.Kind.Planned() {

@@ -28,6 +28,16 @@ var addedInSixthRelease = []string{
 	"cause.Code = certificate_rejected",
 	"cluster.Upgrade shared,omitempty *cluster.Shared",
 	"cluster.Upgrade crashed,omitempty bool",
+	"cluster.Upgrade old,omitempty *cluster.OldVersion",
+	"cluster.Upgrade downgraded,omitempty bool",
+	"cluster.OldVersion standby string",
+	"cluster.OldVersion timeline uint32",
+	"cluster.OldVersion history,omitempty []cluster.Fork",
+	"cluster.OldVersion primary_terms,omitempty []cluster.PrimaryTerm",
+	"cluster.OldVersion settings,omitempty map[string]string",
+	"cluster.Kind = downgrade",
+	"cause.Code = none_upgraded",
+	"cause.Code = downgraded",
 }
 
 // TestLevel9IsFrozen compares the fields and values of State and Command with those of release 1.1.0. A member with

@@ -294,8 +294,10 @@ type Local struct {
 	Comparison Comparison `json:"comparison,omitzero"`
 	// Marker is true if a rewind or a rebuild in place has begun and not finished, according to the agent's
 	// marker file. The server's data cannot be trusted then.
-	Marker   bool `json:"marker,omitempty"`
-	DiskSlow bool `json:"disk_slow,omitempty"` // the agent's test write with fsync has exceeded the probe timeout
+	Marker bool `json:"marker,omitempty"`
+	// OldVersion is the major version of the data that the host has kept from before an upgrade, if a standby can start on it.
+	OldVersion int  `json:"old_version,omitempty"`
+	DiskSlow   bool `json:"disk_slow,omitempty"` // the agent's test write with fsync has exceeded the probe timeout
 	// DiskHangs is how long neither the agent's test write nor the server's pending WAL has reached the disk.
 	DiskHangs time.Duration `json:"disk_hangs,omitempty"`
 	// Storage is the reason why the agent expects the server's writes to fail: a disk is full or read-only,

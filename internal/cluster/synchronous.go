@@ -284,6 +284,8 @@ func (g *Guarantee) suspend(id uint64, at time.Time, standbys ...string) *Guaran
 	return &next
 }
 
+var errFailoverOff = errors.New("failover is off, so the primary cannot be replaced; run pgproxy failover on first")
+
 // acceptLoss records an operator's command to promote b even though it may lack acknowledged commits.
 func (e *edit) acceptLoss(b *Backend, c Command) error {
 	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
@@ -293,7 +295,7 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 	case e.Guarantee == nil && !disk && b.Preference.Promotable() && !waits:
 		return errors.New("failover.synchronous is off; use pgproxy detach to give up a lost server")
 	case e.FailoverOff:
-		return errors.New("failover is off, so the primary cannot be replaced; run pgproxy failover on first")
+		return errFailoverOff
 	case b.Name == e.LastPrimary():
 		return fmt.Errorf("%s is the current or most recent primary", b.Name)
 	case b.Rebuild || b.Status == StatusDetached:

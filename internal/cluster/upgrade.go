@@ -15,6 +15,8 @@ import (
 //   - KindUpgraded commits the new version, and the server starts with it.
 //   - An advance to PhaseRestart starts the old version again, if its data directory is intact.
 //   - An advance to PhasePromote promotes Operation.Target instead, and has the old primary rebuilt.
+//
+// Only an operator can undo the commit, with KindDowngrade.
 type Upgrade struct {
 	ID      uint64 `json:"id"`      // Operation.ID
 	Version int    `json:"version"` // the new major version
@@ -23,7 +25,7 @@ type Upgrade struct {
 	// Committed is true once the cluster has the new version. Failed is the reason for a rollback.
 	Committed bool   `json:"committed,omitempty"`
 	Failed    string `json:"failed,omitempty"`
-	// SetAside names the old primary after a rollback by promotion, until it is rebuilt. Its data directory may share
+	// SetAside names the old primary after a rollback by promotion or a downgrade, until it is rebuilt. Its data directory may share
 	// files with the new version, and must never be started.
 	SetAside string `json:"set_aside,omitempty"`
 	// Shared is the revision of the shared configuration that the commit puts into effect. It is nil if the upgrade
@@ -32,6 +34,10 @@ type Upgrade struct {
 	// Crashed is true if a rollback has started the old primary after a crash, which empties unlogged tables. It requires
 	// SixthRelease.
 	Crashed bool `json:"crashed,omitempty"`
+	// Old is set from the commit until a standby is rebuilt. Downgraded is true, and Committed false again, once an
+	// operator has returned to that version. Both require SixthRelease.
+	Old        *OldVersion `json:"old,omitempty"`
+	Downgraded bool        `json:"downgraded,omitempty"`
 }
 
 // Conversion is an agent's report that PhaseConvert has ended on its host.
@@ -60,6 +66,7 @@ type Rehearsal struct {
 	// Pause is how long the conversion of the schema has taken. Only the primary's host has it, and Notes.
 	Pause time.Duration `json:"pause,omitempty"`
 	Notes []string      `json:"notes,omitempty"`
+	Bytes uint64        `json:"bytes,omitempty"` // size of the server's data
 	// Remaining is the work that the upgrade leaves to the operator.
 	Remaining []string `json:"remaining,omitempty"`
 	// Shared is the next revision of the shared configuration as this host needs it, or nil if it needs no change.
@@ -142,6 +149,9 @@ func (e *edit) commitUpgrade(c Command) error {
 	o.Phase, o.Since, u.Committed = PhaseRestart, e.at, true
 	e.Operation, e.Upgrade = &o, &u
 	e.addEvent(Event{Kind: EventUpgraded, Backend: o.Old, Detail: fmt.Sprint(u.Version)})
+	if e.Format >= SixthRelease {
+		u.Old = e.oldVersion(o.Target)
+	}
 	e.replaceSettings(u.Shared)
 	u.Shared = nil
 	e.suspendStrict()

@@ -113,3 +113,33 @@ func TestRollbackEmptiesUnloggedTables(t *testing.T) {
 		}
 	}
 }
+
+func TestDowngrade(t *testing.T) {
+	back, lost := Command{Kind: KindDowngrade, Backend: "h2", Due: []string{"h2"}}, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}
+	commit := func() *upgradeTest {
+		u := newUpgradeTest(t, map[string]string{"pool.size": "5", "postgresql.archive_command": "old"})
+		u.convert(map[string]string{"archive_command": "new"})
+		u.apply(upgraded, Command{Kind: KindAdoptPrimary, Backend: "h1", SystemID: 8, Timeline: 1}, Command{Kind: KindRecover, Backend: "h2"})
+		return u
+	}
+	u := commit()
+	if u.try(back) == nil {
+		t.Error("the downgrade succeeds while the primary is up, want an error")
+	}
+	if u.apply(Command{Kind: KindRecovered, Backend: "h2"}, lost); u.try(back) == nil {
+		t.Error("the downgrade succeeds after a standby was rebuilt, want an error")
+	}
+
+	u = commit()
+	u.apply(Command{Kind: KindShare, Shared: &Shared{Revision: 6, Values: map[string]string{"pool.size": "9", "postgresql.io_method": "sync"}}}, lost, back)
+	u.wantShared("after the downgrade", 7, map[string]string{"pool.size": "9", "postgresql.archive_command": "old"})
+	if h1, h2, h3 := u.Backends[0], u.Backends[1], u.Backends[2]; u.SystemID != 7 || u.Timeline != 3 || len(u.History) != 2 ||
+		h1.Status != StatusQuarantined || !h1.Rebuild || h2.Rebuild || !h3.Rebuild {
+		t.Errorf("got system %d, timeline %d, %v and %+v, want 7, 3, the old history, h1 in quarantine and only h2 usable", u.SystemID, u.Timeline, u.History, u.Backends)
+	}
+	u.apply(Command{Kind: KindAdvance, Phase: PhaseDetach}, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h2"},
+		Command{Kind: KindAdoptPrimary, Backend: "h2", SystemID: 7, Timeline: 4})
+	if c := u.LastChange(); c.Lost != nil || c.UnknownCause == nil || !c.EmptiedUnlogged() {
+		t.Errorf("the history has %+v, want a rollback with an unknown loss and its cause", c)
+	}
+}

@@ -1,6 +1,8 @@
 package pgupgrade
 
 import (
+	"context"
+	"fmt"
 	"path/filepath"
 	"slices"
 )
@@ -36,4 +38,25 @@ func (p *Plan) CarryOver(name, value string) (string, bool) {
 		return "", false
 	}
 	return p.Rewrite(value), true
+}
+
+// Abandon is like SetAside after the host has switched to the new version, whose server must be stopped. keepOld leaves
+// the old data directory in place, which must then share no directory with the new one. It can be repeated.
+func (h *Host) Abandon(ctx context.Context, id uint64, keepOld bool) error {
+	switch {
+	case !exists(h.New.Data):
+	case keepOld:
+		return move(h.New.Data, fmt.Sprint(h.New.Data, setAsideSuffix, id))
+	default:
+		if err := h.discard(ctx, h.work()); err != nil { // An earlier attempt may have left an empty cluster.
+			return err
+		}
+		if err := move(h.New.Data, h.work()); err != nil {
+			return err
+		}
+	}
+	if keepOld {
+		return nil
+	}
+	return h.SetAside(ctx, id)
 }

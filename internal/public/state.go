@@ -102,7 +102,7 @@ func upgrade(u *cluster.Upgrade) *cluster.Upgrade {
 	if u == nil {
 		return nil
 	}
-	return &cluster.Upgrade{ID: u.ID, Version: u.Version, MaxPause: u.MaxPause, Committed: u.Committed, Crashed: u.Crashed, Failed: always(Hidden).apply(u.Failed)}
+	return &cluster.Upgrade{ID: u.ID, Version: u.Version, MaxPause: u.MaxPause, Committed: u.Committed, Crashed: u.Crashed, Downgraded: u.Downgraded, Failed: always(Hidden).apply(u.Failed)}
 }
 
 // Reports returns the public part of the members' reports.

@@ -263,7 +263,7 @@ cannot be moved, because it always follows the primary.`,
 
 func (c *console) promoteCommand() *cobra.Command {
 	var wait time.Duration
-	var acceptLoss, loseSlots bool
+	var acceptLoss, hostOff, loseSlots bool
 	cmd := &cobra.Command{
 		Use:     "promote NODE",
 		Aliases: []string{"switchover"},
@@ -289,7 +289,8 @@ NODE that block WAL replay are listed and terminated.
 With failover.synchronous or a DRBD disk, a lost primary may be the only server that has the
 latest commits. pgproxy then waits for it instead of failing over. Use --accept-loss to promote
 NODE anyway and discard those commits. This is also the only way for a streaming standby to
-replace a server on a DRBD disk.
+replace a server on a DRBD disk. If the primary's host is destroyed after a major upgrade, before
+a standby is rebuilt, add --host-is-off to return to the old version without the commits since.
 
 The command prints each step. It returns when the other servers stream from NODE, or at most a
 minute after the promotion. Ctrl-C stops the waiting, but not a switchover that has started. The
@@ -300,16 +301,21 @@ exit status is 0 if NODE has become the primary, and 1 if the command failed or 
 			if wait < 0 {
 				return "", usage("--wait %v is negative", wait)
 			}
+			if hostOff && !acceptLoss {
+				return "", usage("--host-is-off needs --accept-loss")
+			}
 			if acceptLoss {
 				if wait != 0 {
 					return "", usage("--wait cannot be combined with --accept-loss")
 				}
-				if err := c.prompt.confirm(func() string {
-					return changeLines(ctx, client, args[0]) + printable("Make "+args[0]+" the primary and discard the commits that exist only on the lost primary?")
-				}); err != nil {
+				promote, question := client.AcceptLoss, " the primary and discard the commits that exist only on the lost primary?"
+				if hostOff {
+					promote, question = client.Downgrade, " the primary with the old major version, and discard every commit since the upgrade?"
+				}
+				if err := c.prompt.confirm(func() string { return changeLines(ctx, client, args[0]) + printable("Make "+args[0]+question) }); err != nil {
 					return "", err
 				}
-				sentence, err := client.AcceptLoss(ctx, args[0], c.printEvent)
+				sentence, err := promote(ctx, args[0], c.printEvent)
 				return sentence, explainInterruption(ctx, err, "the failover")
 			}
 			if err := c.prompt.confirm(func() string { return promotePrompt(ctx, client, args[0], wait > 0) }); err != nil {
@@ -321,6 +327,7 @@ exit status is 0 if NODE has become the primary, and 1 if the command failed or 
 	}
 	cmd.Flags().DurationVar(&wait, "wait", 0, "wait up to this long for running transactions before starting the switchover")
 	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "replace a lost primary and discard the commits that exist only on it")
+	cmd.Flags().BoolVar(&hostOff, "host-is-off", false, "with --accept-loss, confirm that the primary's host is off, and return to the version from before an upgrade")
 	cmd.Flags().BoolVar(&loseSlots, "lose-slots", false, "switch over even if protected logical slots have no ready copy on NODE")
 	return c.confirmable(cmd)
 }

@@ -85,8 +85,14 @@ func (c *console) printUpgradePlan(plan pcp.UpgradePlan) error {
 	if c.json() {
 		return c.printJSON(plan, "")
 	}
-	text := fmt.Sprintf("\n  1. Upgrade %s from PostgreSQL %d to %d. Writes wait about %.0f s.\n  2. Rebuild %s from it.\n\n",
-		printable(plan.Primary), plan.From, plan.To, plan.Pause, printable(strings.Join(plan.Standbys, ", ")))
+	text := fmt.Sprintf("\n  1. Upgrade %s from PostgreSQL %d to %d. Writes wait about %.0f s.\n  2. Rebuild %s from it, which restores failover.\n",
+		printable(plan.Primary), plan.From, plan.To, plan.Pause, printable(plan.Standbys[0]))
+	if len(plan.Standbys) > 1 {
+		text += "  3. Rebuild " + printable(strings.Join(plan.Standbys[1:], ", ")) + ".\n"
+	}
+	if text += "\n"; plan.CopyBytes > 0 {
+		text += "Each standby must copy about " + size(plan.CopyBytes) + ".\n"
+	}
 	for _, note := range plan.Notes {
 		text += printable(note) + "\n"
 	}

@@ -1,6 +1,7 @@
 package packages
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
@@ -11,8 +12,8 @@ import (
 func archiveTo(dir string) string { return "test ! -e " + dir + "/%f && cp %p " + dir + "/%f" }
 
 // newArchivingSite sets up a cluster of version 15 with a shared archive_command, and installs version 17.
-func newArchivingSite(t *testing.T, witness bool) *majorSite {
-	s := newMajorSite(t, 15, witness, "", func(h1 *machine) {
+func newArchivingSite(t *testing.T) *majorSite {
+	s := newMajorSite(t, 15, false, "", func(h1 *machine) {
 		h1.run("pg_conftool 15 main set archive_mode on; pg_conftool 15 main set archive_command true; pg_ctlcluster 15 main restart")
 	})
 	s.onServers(func(m *machine) {
@@ -45,7 +46,7 @@ func (s *majorSite) refuseFinish(m *machine, reasons ...string) {
 // from just before the upgrade.
 func TestMajorSharedSettings(t *testing.T) {
 	pgtest.Long(t)
-	s := newArchivingSite(t, false)
+	s := newArchivingSite(t)
 	h1, h2 := s.hosts["h1"], s.hosts["h2"]
 	s.onServers(func(m *machine) {
 		m.run("install -o postgres -m 644 /etc/ssl/certs/ssl-cert-snakeoil.pem /etc/postgresql/15/main/root.crt")
@@ -96,4 +97,80 @@ func TestMajorSharedSettings(t *testing.T) {
 	h1.run("pgproxy config unset postgresql.ssl_crl_dir")
 	s.finish()
 	s.checkAndFailOver()
+}
+
+// slowBackups makes the base backups of version 17 crawl while the file /var/lib/postgresql/slow exists.
+const slowBackups = `cd /usr/lib/postgresql; real=$(realpath 17); rm 17; cp -as $real 17; rm 17/bin/pg_basebackup
+	printf '#!/bin/sh\nexec %s/bin/pg_basebackup $(cat /var/lib/postgresql/slow 2>/dev/null) "$@"\n' $real >17/bin/pg_basebackup
+	chmod 755 17/bin/pg_basebackup; echo --max-rate=32k >/var/lib/postgresql/slow`
+
+// TestMajorReturn loses the primary's host while the first standby is being rebuilt, and follows the manual back to the
+// old version. A second upgrade then succeeds.
+func TestMajorReturn(t *testing.T) {
+	pgtest.Long(t)
+	s := newArchivingSite(t)
+	h1, h2, h3 := s.hosts["h1"], s.hosts["h2"], s.hosts["h3"]
+	p := readProcedure(t, "upgrades.md", "Returning to the old version")
+	back := strings.TrimSpace(p.step(1)) + " --yes"
+	h1.run("pgproxy config set failover.synchronous=strict")
+	h1.sql("app", "INSERT INTO log VALUES ('before')")
+	h2.follow("", slowBackups)
+	s.prepare(17, "--set archive_command='"+archiveTo("/tmp/17")+"'")
+	s.awaitHealthy()
+	out, _ := s.upgrade("h3", "17 --suspend-strict", func(line string) bool { return !strings.Contains(line, "rebuild: 0%") })
+	s.contains("the output", out, "Rebuild h2 from it, which restores failover", "Each standby must copy about", "rebuild: 0%")
+	h3.wait("a client writes to the new version", "", through("app", "app", "INSERT INTO log VALUES (17)"))
+	h2.wait("the copy has begun", "", "ls /var/lib/postgresql/17/main.pgproxy-new/pg_wal")
+	h3.wait("h3 waits for h2", "", "echo $(pgproxy status) | tee /dev/stderr | grep 'will be rebuilt after h2'")
+	refused := func(command, reason string) {
+		t.Helper()
+		out, _ := h3.try("", command+" 2>&1")
+		s.contains("the output of "+command, out, reason)
+	}
+	refused(back, "its host is running")
+
+	if err := s.nets["h1"].Cut(); err != nil {
+		t.Fatal(err)
+	}
+	h1.run("mv /etc/pgproxy/pgproxy.yaml away.yaml; setpriv --reuid postgres sh -c 'kill -9 -1'")
+	h3.wait("status names the way back", "", "echo $(pgproxy status) | tee /dev/stderr | grep 'returning to the old version'")
+	refused("pgproxy promote h2 --accept-loss --yes", "--host-is-off")
+	h3.follow("", back)
+	h3.wait("a client writes to the old version", "", through("app", "app", "INSERT INTO log VALUES (15)"))
+	if got := h2.sql("app", "SELECT string_agg(DISTINCT client, ' ' ORDER BY client) FROM log"); got != "15 before\n" {
+		t.Errorf("the rows are %q, want 15 and before", got)
+	}
+	h2.awaitArchived("/tmp/15")
+	h3.wait("h3 streams", "", "pgproxy status | grep '^h3 .* up  *standby .*streaming'")
+	s.contains("the history", h3.run("pgproxy history"), "without the commits since the upgrade", "unlogged tables")
+
+	h1.run("pg_ctlcluster 17 main start")
+	if err := s.nets["h1"].Heal(); err != nil {
+		t.Fatal(err)
+	}
+	h1.run("mv away.yaml /etc/pgproxy/pgproxy.yaml; systemctl restart pgproxy")
+	h3.wait("h1 is in quarantine", "", `s=$(pgproxy status); echo "$s"; echo "$s" | grep '^h1 .* quarantine' && echo $s | grep 'pgproxy recover h1'`)
+	h1.run("test ! -e /var/lib/postgresql/17/main/postmaster.pid && pg_ctlcluster 17 main start")
+	h1.wait("the discarded commit can be read", "", locally("app", "TABLE log")+" | grep -x 17")
+	h3.follow("", strings.TrimSpace(p.step(3))+" --yes")
+	s.awaitHealthy()
+	h1.run("ls /var/lib/postgresql/15/main.pgproxy-rollback-*/PG_VERSION /var/lib/postgresql/17/main.pgproxy-rollback-*/PG_VERSION")
+	t.Logf("pgproxy events:\n%s", h3.run("pgproxy events; pgproxy history"))
+
+	h2.run("rm /var/lib/postgresql/slow")
+	out, err := s.upgrade("h3", "17 --suspend-strict", nil)
+	if t.Logf("the second upgrade:\n%s", out); err != nil {
+		t.Fatal(err)
+	}
+	complete := make(map[string]bool) // by server
+	for _, m := range regexp.MustCompile(`(h\d)\W+rebuild: (\d+)%`).FindAllStringSubmatch(out, -1) {
+		if complete[m[1]] {
+			t.Errorf("the progress of %s is %s%% after 100%%, want no further line", m[1], m[2])
+		}
+		complete[m[1]] = m[2] == "100"
+	}
+	s.version = 17
+	s.awaitStreaming()
+	h2.awaitArchived("/tmp/17")
+	s.finish()
 }

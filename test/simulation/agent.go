@@ -374,7 +374,11 @@ func (a *agent) begin(t *task) {
 		a.undoConvert(t)
 		done()
 	case real.ActionSwitchVersion:
-		a.switchVersion()
+		if t.step.Back {
+			a.switchBack(t.step)
+		} else {
+			a.switchVersion()
+		}
 		done()
 	case real.ActionFence:
 		a.files.Fenced = true

@@ -172,6 +172,7 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	if s.disks != nil {
 		s.disks.assertChange(prev, next, c)
 	}
+	s.assertForsaken(prev, next, c)
 	switch c.Kind {
 	case cluster.KindBegin:
 		if c.Operation == cluster.Failover && prev.Primary == c.Backend {
@@ -181,6 +182,8 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 		s.assertAdopted(prev, next, c)
 	case cluster.KindUpgraded:
 		s.assertUpgraded(prev)
+	case cluster.KindDowngrade:
+		s.acceptDowngrade(prev)
 	case cluster.KindAbandon: // the abandoned candidate may still finish its promotion, but is never used
 		delete(s.truth.promotions, s.server(c.Backend))
 	case cluster.KindClearPrimary:

@@ -367,7 +367,7 @@ func (v *server) copyFrom(from *server) {
 	if v.upgrade.linking {
 		v.sim.fail("S14: the old data directory of %s is replaced instead of being set aside", v.name)
 	}
-	v.system, v.upgrade, v.log = from.system, upgradedServer{}, slices.Clone(from.log)
+	v.system, v.upgrade, v.log = from.system, upgradedServer{kept: v.upgrade.kept}, slices.Clone(from.log)
 	v.timeline, v.newest = from.timeline, from.newest
 	v.history = slices.Clone(from.history)
 	v.corrupt, v.torn = from.corrupt, false

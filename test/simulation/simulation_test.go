@@ -110,7 +110,7 @@ func TestSchedules(t *testing.T) {
 		"acknowledged", "lost", "promotions", "abandon", "begin", "end", "mark rebuild", "recover", "recovered", "sync",
 		"agent: rewind", "agent: rebuild", "agent: fence", "agent: kill", "agent: stop cleanly", "agent: restart as primary",
 		"members wiped", "leaders", "burdened", "trouble", "catch up", "restored", "slot lost", "slot survived",
-		"upgraded", "rollback by restart", "rollback by promote",
+		"upgraded", "downgrade", "rollback by restart", "rollback by promote",
 		"disk: given", "disk: go alone", "disk: rejoin", "disk: cut", "disk: abandon", "disk: unfence-peer", "split brains",
 	} {
 		if happened[what] == 0 {

@@ -438,6 +438,9 @@ func nextAsStandby(v View, b *cluster.Backend) Step {
 		if v.Files.Moving {
 			return rebuildStep(v, "the base backup has not been moved into place")
 		}
+		if old := v.State.OldVersion(); old != nil && b.Rebuild && old.Standby != v.Backend {
+			return refuse("the server will be rebuilt after %s, which restores failover after the upgrade", old.Standby)
+		}
 		return refuse("the data directory is missing: rebuild the server with pgproxy recover %s", v.Backend)
 	case cluster.ServerHung:
 		return refuse("the server does not respond")

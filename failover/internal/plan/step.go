@@ -78,7 +78,7 @@ func (a Action) String() string {
 // Irreversible reports whether the action needs the leader's confirmation, obtained less than leaseLength
 // before it runs (S3). That keeps the agent from acting on a stale cluster state. A fence needs no
 // confirmation, because it happens when no leader is reachable. Starting, detaching or redirecting a standby
-// needs none, because those steps can be undone. Neither does a switch of the version, because its commit is final.
+// needs none, because those steps can be undone. Neither does a switch to a new version, for the same reason.
 func (a Action) Irreversible() bool {
 	switch a {
 	case ActionStartPrimary, ActionRestartPrimary, ActionStopClean, ActionStopHard, ActionKill, ActionPromote,
@@ -100,6 +100,7 @@ type Step struct {
 	Restart   uint64 // ID of the restart request (cluster.Restart.Request) that the step belongs to, or 0
 	InPlace   bool   // true if ActionRebuild removes the old data first
 	SetAside  bool   // true if ActionUndoConvert must not leave the old data directory in place
+	Back      bool   // true if ActionSwitchVersion returns to the old version; SetAside then applies too
 	// For identifies the step and the cluster state that it is meant for. If it equals Attempt.For, the step
 	// is a retry.
 	For     string

@@ -11,7 +11,10 @@ import (
 type UpgradeFiles struct {
 	Known bool `json:"-"` // false if the last inspection could not read the records
 	// Prepared is the major version for which the host is prepared. It is 0 once the host has switched to it.
-	Prepared  int    `json:"-"`
+	Prepared int `json:"-"`
+	// Switched is that version from then on, and Kept is the old one if a standby can still start on its data.
+	Switched  int    `json:"-"`
+	Kept      int    `json:"-"`
 	Operation uint64 `json:"operation,omitempty"` // the last upgrade whose conversion has begun on this host
 	// Linked is true once the new version may have written to the files that it shares with the old one. The old data
 	// directory must never start again (S14).
@@ -25,7 +28,7 @@ type UpgradeFiles struct {
 // Converted reports whether the new version's data directory is complete.
 func (f UpgradeFiles) Converted() bool { return f.Result.SystemID != 0 && !f.Undone }
 
-// nextInUpgrade returns the step for a host that has to convert its data, undo that, or switch to a committed
+// nextInUpgrade returns the step for a host that has to convert its data, undo that, or switch to the cluster's
 // version. It returns false if none of these applies. b may be nil.
 func nextInUpgrade(v View, b *cluster.Backend) (Step, bool) {
 	f, u, o := v.Files.Upgrade, v.State.Upgrade, v.State.Operation
@@ -36,9 +39,11 @@ func nextInUpgrade(v View, b *cluster.Backend) (Step, bool) {
 	givenUp := u != nil && u.SetAside == v.Backend && b.Rebuild
 	switch {
 	case !f.Known:
-		if converts || givenUp || u != nil && u.Committed && b.Rebuild {
+		if converts || givenUp || u != nil && (u.Committed && b.Rebuild || u.Downgraded && o != nil) {
 			return wait("the records of the upgrade have not been read"), true
 		}
+	case u != nil && u.Downgraded && u.Version == f.Switched:
+		return nextAfterDowngrade(v, b), true
 	case u != nil && u.Committed && u.Version == f.Prepared:
 		if v.State.LastPrimary() == v.Backend && !(f.Converted() && f.Result.SystemID == v.State.SystemID) {
 			return refuse("the upgrade is committed, but this host has no record of the converted data"), true
@@ -58,6 +63,21 @@ func nextInUpgrade(v View, b *cluster.Backend) (Step, bool) {
 		return Step{Action: ActionUndoConvert, Operation: f.Operation, SetAside: f.Linked, Why: "the conversion was not committed"}, true
 	}
 	return Step{}, false
+}
+
+// nextAfterDowngrade returns the step for a host that still uses a version that an operator has given up. The primary of
+// that version only stops taking writes, until an operator requests its rebuild.
+func nextAfterDowngrade(v View, b *cluster.Backend) Step {
+	forsaken := v.State.Forsaken(v.Backend)
+	switch {
+	case forsaken && v.Server.State == cluster.ServerPrimary:
+		return Step{Action: ActionStopHard, Why: "the cluster has returned to the old version"}
+	case b.Status == cluster.StatusDetached:
+		return wait("detached by an operator")
+	case forsaken && b.Recovery == nil:
+		return refuse("the cluster has returned to the old version, and only this server has the commits since the upgrade: save what you need, and then run pgproxy recover %s", v.Backend)
+	}
+	return Step{Action: ActionSwitchVersion, Back: true, SetAside: forsaken, Why: "the cluster has returned to the old version"}
 }
 
 // conversion returns the result of PhaseConvert in the given operation, or nil if there is none yet.

@@ -42,3 +42,26 @@ func TestUpgradeSteps(t *testing.T) {
 		}
 	}
 }
+
+// TestStepsAfterDowngrade covers the primary of a version that an operator has given up.
+func TestStepsAfterDowngrade(t *testing.T) {
+	for name, c := range map[string]struct {
+		server   cluster.ServerState
+		recovery *cluster.Recovery
+		want     Action
+	}{
+		"takes writes":  {cluster.ServerPrimary, nil, ActionStopHard},
+		"stopped":       {cluster.ServerStopped, nil, ActionNone},
+		"being read":    {cluster.ServerStandby, nil, ActionNone},
+		"to be rebuilt": {cluster.ServerStopped, &cluster.Recovery{ID: 9}, ActionSwitchVersion},
+	} {
+		state := &cluster.State{
+			Primary: "h2", SystemID: 7, Replaced: 8, Timeline: 2, Backends: []cluster.Backend{{Name: "h1", Rebuild: true, Recovery: c.recovery}, {Name: "h2"}},
+			Upgrade: &cluster.Upgrade{ID: 5, Version: 18, Downgraded: true, SetAside: "h1"},
+		}
+		v := View{Backend: "h1", State: state, Managed: true, Server: Server{State: c.server, SystemID: 8}, Files: Files{Upgrade: UpgradeFiles{Known: true, Switched: 18}}}
+		if s := Next(v); s.Action != c.want || (s.Back && s.SetAside) != (c.want == ActionSwitchVersion) {
+			t.Errorf("%s: got %+v, want %s, and only a switch to set the data aside", name, s, c.want)
+		}
+	}
+}

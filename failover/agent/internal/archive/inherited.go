@@ -270,6 +270,9 @@ func (k *Keeper) RecordHole(text string, files ...string) error {
 	return disk.WriteJSON(k.deps.Server.StateFile(holeFile), hole)
 }
 
+// ForgetHole removes the record of RecordHole, when the cluster has given up the WAL that it concerns.
+func (k *Keeper) ForgetHole() error { return disk.Remove(k.deps.Server.StateFile(holeFile)) }
+
 // openHole returns the recorded hole in the archive, or nil. It removes the record once another server has
 // archived the missing WAL, or a base backup has been taken of this server.
 func (k *Keeper) openHole(ctx context.Context, v view) (*archiveHole, error) {

@@ -1,6 +1,9 @@
 package settings
 
-import "github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
+import (
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+)
 
 // Convert gives the recorded entries the form that they have in another major version. Otherwise config unset or a
 // failed start would bring back a value of the old one, such as its archive_command. convert returns false for an
@@ -17,4 +20,18 @@ func (k *Keeper) Convert(convert func(name, value string) (string, bool)) error 
 		}
 	}
 	return k.save()
+}
+
+// Export writes the record to another file.
+func (k *Keeper) Export(path string) error {
+	k.busy.Lock()
+	defer k.busy.Unlock()
+	return disk.WriteJSON(path, k.record)
+}
+
+// Import replaces the record with a result of Export. The server must be stopped.
+func (k *Keeper) Import(path string) error {
+	err := disk.Copy(path, k.deps.RecordFile)
+	k.Load()
+	return err
 }

@@ -1,0 +1,45 @@
+package pcp
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// Downgrade is like AcceptLoss for a standby that still has the major version from before an upgrade. It discards every
+// commit since that upgrade. The caller must have made sure that the primary's host is off.
+func (c *Client) Downgrade(ctx context.Context, node string, fn func(Event) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, AcceptLoss: true, HostOff: true}, fn)
+}
+
+// downgradeCommand returns the command that makes node the primary with the old version's data (S14). present lists the
+// members that are in contact with the leader.
+func downgradeCommand(state *cluster.State, reports cluster.Reports, present []string, node string, hostOff bool) (cluster.Command, error) {
+	c := cluster.Command{Kind: cluster.KindDowngrade, Expect: state.Epoch, Backend: node}
+	old, lost := state.OldVersion(), state.Backend(state.LastPrimary())
+	if old == nil || lost == nil {
+		return c, conflict("--host-is-off applies only between the commit of a major upgrade and the first rebuilt standby; nothing was changed")
+	}
+	version := 0
+	for _, b := range state.Backends {
+		if l := agentReport(reports, b.Agent, b.Name); l != nil && l.OldVersion != 0 && b.Status != cluster.StatusDetached && slices.Contains(present, b.Agent) {
+			c.Due, version = append(c.Due, b.Name), l.OldVersion
+		}
+	}
+	c.Silent = max(time.Since(lost.Since), 0)
+	switch {
+	case slices.Contains(present, lost.Agent):
+		return c, conflict("only %s has the commits since the upgrade, and its host is running; start its server, or switch the host off to give them up", lost.Name)
+	case !slices.Contains(c.Due, node):
+		return c, conflict("%s has no data of the old version that could be promoted, or it is detached or does not report", node)
+	case node != old.Standby && slices.Contains(c.Due, old.Standby):
+		return c, conflict("%s may lack commits from before the upgrade; promote %s, which has them all", node, old.Standby)
+	case !hostOff:
+		return c, conflict("promoting %s returns the cluster to PostgreSQL %d, and discards every commit since the upgrade; make sure that the host of %s is off, and add --host-is-off",
+			node, version, lost.Name)
+	}
+	return c, nil
+}
