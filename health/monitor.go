@@ -47,6 +47,7 @@ type Monitor struct {
 	begin   time.Time // reference point for local times when measuring clock offsets
 
 	walOptional func() bool // nil unless AllowMissingPositions was called
+	watched     watchedSettings
 
 	observations atomic.Pointer[map[string]cluster.Observation]
 
@@ -97,6 +98,7 @@ func (m *Monitor) Configure(cfg Config, backends []Target) error {
 		p := old[t.Name]
 		if p == nil || p.target != t {
 			p = newProber(t, &m.cfg, m.conn, m.log, m.post, func() int { return m.members() })
+			p.watched = &m.watched
 			p.walOptional = func() bool { return m.walOptional != nil && m.walOptional() }
 		}
 		next[t.Name] = p

@@ -27,14 +27,14 @@ const retryWALEvery = 5 * time.Minute
 // firstQuery prepares and runs the probe statements on a new connection.
 func (p *prober) firstQuery(ctx context.Context, c *pgprobe.Conn, last *serverInfo) (*serverInfo, error) {
 	if last != nil && time.Since(last.refusedAt) < retryWALEvery && p.walOptional() {
-		return queryServerInfo(ctx, c, prepareWithoutWALSQL+executeInfoSQL, last)
+		return queryServerInfo(ctx, c, prepareWithoutWALSQL+p.executeSQL(), last)
 	}
-	f, err := queryServerInfo(ctx, c, prepareInfoSQL+executeInfoSQL, last)
+	f, err := queryServerInfo(ctx, c, prepareInfoSQL+p.executeSQL(), last)
 	why := pgprobe.Unavailable(err)
 	if why == "" || !p.walOptional() {
 		return f, err
 	}
-	if f, err = queryServerInfo(ctx, c, prepareWithoutWALSQL+executeInfoSQL, last); err == nil {
+	if f, err = queryServerInfo(ctx, c, prepareWithoutWALSQL+p.executeSQL(), last); err == nil {
 		f.noPositions, f.refusedAt = cleantext.Message(why), time.Now()
 	}
 	return f, err

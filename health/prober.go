@@ -37,7 +37,8 @@ type prober struct {
 	post   func(*prober, lastProbe)
 	// members returns the number of members that take turns to test logins.
 	members     func() int
-	walOptional func() bool // see Monitor.AllowMissingPositions
+	walOptional func() bool      // see Monitor.AllowMissingPositions
+	watched     *watchedSettings // may be nil
 
 	connector connector
 	requested chan struct{} // requests an immediate probe; capacity 1
@@ -259,7 +260,7 @@ func (p *prober) observation(a outcome) cluster.Observation {
 		o.Alive, o.Ready = true, true
 		o.Role, o.SystemID, o.Timeline = f.role, f.systemID, f.timeline
 		o.PostmasterAt = f.startedAt
-		o.Isolation, o.NoPositions, o.LockWaiters = f.isolation, f.noPositions, f.lockWaiters
+		o.Isolation, o.NoPositions, o.LockWaiters, o.EmptySettings = f.isolation, f.noPositions, f.lockWaiters, f.emptySettings
 		o.SyncNames, o.Streaming, o.CommitWaits, o.KeepsLog = f.syncNames, f.streaming, f.commitStillWaiting, f.replicationSlots
 		o.Slots, o.FreeSlots = f.connectionSlots, f.connectionSlots-f.clients
 		if f.role == cluster.RolePrimary {
@@ -295,7 +296,7 @@ func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (
 		c.Remind()
 	} else if c != nil {
 		var err error
-		if kept, err = queryServerInfo(ctx, c, executeInfoSQL, last); err == nil && !forceLogin || ctx.Err() != nil {
+		if kept, err = queryServerInfo(ctx, c, p.executeSQL(), last); err == nil && !forceLogin || ctx.Err() != nil {
 			return kept, err
 		}
 	}
@@ -310,6 +311,9 @@ func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (
 	}
 	return f, err
 }
+
+// executeSQL returns the statements that each probe runs.
+func (p *prober) executeSQL() string { return p.watched.sql() + executeInfoSQL }
 
 // startingOrStopping reports whether the server rejected a login because it is starting up or shutting down
 // (SQLSTATE 57P03).

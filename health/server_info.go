@@ -42,6 +42,7 @@ type serverInfo struct {
 	commitStillWaiting bool     // true if one of waitingCommits was also waiting at the previous probe
 	settings           []string // values of outputSettings
 	isolation          string   // default_transaction_isolation
+	emptySettings      []string // see cluster.Observation.EmptySettings
 	lockWaiters        []uint32 // see cluster.Observation.LockWaiters
 	connectionSlots    int      // max_connections minus the reserved connections
 	// clients is the number of client sessions. Without pg_monitor, only the monitor role's own sessions are
@@ -178,13 +179,19 @@ func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last
 	if err != nil {
 		return nil, fmt.Errorf("query health: %w", err)
 	}
+	var empty []string
+	if n := len(results); n > 2 { // of the earlier statements, only that of watchedSettings returns rows
+		for _, r := range results[n-3].Rows {
+			empty = append(empty, string(r[0]))
+		}
+	}
 	results = results[max(0, len(results)-2):]
 	if len(results) != 2 || len(results[0].Rows) != 1 {
 		return nil, errors.New("query health: unexpected number of results or rows")
 	}
 	row := row{values: results[0].Rows[0]}
 	f := parseServerInfo(&row)
-	f.queriedAt, f.respondedAt = asked, answered
+	f.queriedAt, f.respondedAt, f.emptySettings = asked, answered, empty
 	for _, r := range results[1].Rows {
 		f.replicas = append(f.replicas, parseReplica(r))
 	}

@@ -184,7 +184,7 @@ func (b *body) statementEnd(i int) int {
 // readSet analyzes the SET or RESET statement at i.
 func (b *body) readSet(i int) {
 	end := b.statementEnd(i)
-	b.u.facts |= factSideEffects | factPrimary
+	b.u.facts |= factSideEffects | factPrimary | factSets
 	if !b.ts[i:end].allowedReadOnly() {
 		b.u.facts |= factEscapesReadOnly
 	}
@@ -247,7 +247,7 @@ func (b *body) call(i int) {
 	if name != "set_config" || b.ts[i+1].match < 0 {
 		return
 	}
-	b.u.facts |= factSideEffects | factPrimary
+	b.u.facts |= factSideEffects | factPrimary | factSets
 	if !b.ts.keepsReadOnly(i) {
 		b.u.facts |= factEscapesReadOnly
 	}

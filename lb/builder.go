@@ -431,6 +431,9 @@ func (b *graphBuilder) connectForeignKey(o *object) {
 // addUses connects node n to the code that it runs. u is the result of analyzing that code. Its facts are
 // added to n, along with edges to all objects that it refers to.
 func (b *graphBuilder) addUses(n int32, u *uses, why string) {
+	for _, read := range u.settingsRead {
+		b.addSettingRead(n, read, why)
+	}
 	next, f := b.startNodes(u)
 	for _, name := range u.calls {
 		nodes, unseen := b.resolveCall(name)

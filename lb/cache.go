@@ -45,6 +45,9 @@ type entry struct {
 func newEntry(hash uint64, key []byte, v Verdict) *entry {
 	e := &entry{hash: hash, key: bytes.Clone(key), verdict: v, patternVerdict: v}
 	e.patternVerdict.deny(routing.Configured, "primary_patterns")
+	if v.Setter {
+		e.patternVerdict.Hint = ToPrimary
+	}
 	return e
 }
 
@@ -55,6 +58,12 @@ func (e *entry) size() int {
 		for _, name := range names {
 			n += stringHeader + len(name)
 		}
+	}
+	if c := v.Conditions; c != nil {
+		n += entryOverhead + 2*len(c.Met.Reads.Buckets)
+	}
+	for range v.settingsRead {
+		n += 4 * stringHeader // both verdicts have a list, and the catalog owns the names
 	}
 	return n + 2*(len(v.Reads.Buckets)+len(v.Writes.Buckets))
 }

@@ -77,6 +77,14 @@ func (c *Catalog) function(name string) (f function, ok bool) {
 	return f, ok
 }
 
+// overloads reports whether a user-defined function has the given name. It returns false for a nil catalog.
+func (c *Catalog) overloads(name string) (ok bool) {
+	if c != nil {
+		_, ok = c.functions[name]
+	}
+	return ok
+}
+
 // newCatalog builds a catalog from the built-in functions and the user-defined objects.
 func newCatalog(id [16]byte, builtins *builtinFunctions, objects []*object) *Catalog {
 	objects = withExtensions(objects)

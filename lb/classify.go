@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/routing"
@@ -101,12 +102,13 @@ func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, sc
 		fingerprint := scratch.key[:scratch.fingerprint]
 		v := c.verdict(cat, fingerprint)
 		v.Summary = summarize(fingerprint)
+		c.addConditions(&v, cat, fingerprint)
 		e = newEntry(hash, scratch.key, v)
 		c.cache.put(e)
 	}
 	// Match balance.primary_patterns on every call instead of caching the result. A pattern may depend on
 	// literals and comments, which the cache key omits.
-	if e.verdict.Read {
+	if e.verdict.Read || e.verdict.Setter || e.verdict.Conditions != nil {
 		for _, p := range c.patterns {
 			if p.Match(sql) {
 				return &e.patternVerdict
@@ -123,6 +125,12 @@ const trackedStateEffects = EffectPrepare | EffectDeallocate | EffectSet | Effec
 // verdict classifies all statements of a query string and combines the results. fingerprint is the tokenized
 // query string, followed by one byte of flags.
 func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
+	return c.verdictAssuming(cat, fingerprint, false)
+}
+
+// verdictAssuming implements verdict. If sameSettings is true, it assumes that current_setting returns the same values on
+// every server (custom_settings.go).
+func (c *Classifier) verdictAssuming(cat *Catalog, fingerprint []byte, sameSettings bool) Verdict {
 	flags := fingerprint[len(fingerprint)-1]
 	fingerprint = fingerprint[:len(fingerprint)-1]
 	b := newBudget(len(fingerprint))
@@ -144,7 +152,7 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		if b.exceeded = b.exceeded || b.visits < 0; b.exceeded {
 			break
 		}
-		p := classification{c: c, cat: cat, budget: b, standbyHint: v.Hint == ToStandby}
+		p := classification{c: c, cat: cat, budget: b, standbyHint: v.Hint == ToStandby, sameSettings: sameSettings}
 		p.statement(st)
 		b.visits -= len(p.proof.settings)
 		v.ReadWriteDefault = v.ReadWriteDefault || st.setsReadWriteDefault()
@@ -181,6 +189,7 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 			v.InnerQuiet = certain && p.innerQuiet
 			v.Savepoint, v.Rollback, v.TwoPhase = p.savepoint, p.rollback, p.twoPhase
 			v.ValidControl = certain && p.validControl
+			v.Setter = certain && p.setter
 		}
 	}
 	if b.exceeded {
@@ -205,6 +214,7 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	if len(statements) == 1 && flags&unreliableTokenFlags == 0 && v.Effects&EffectSetConfig != 0 {
 		if _, ok := statements[0].setConfig(false); ok {
 			v.Effects &^= EffectMayChangeState | EffectSurvivesReset
+			v.Setter = !cat.overloads("set_config")
 		}
 	}
 	v.conclude(&proven)
@@ -229,17 +239,18 @@ func (v *Verdict) deny(reason routing.Reason, why string) {
 	if v.Reason != routing.None {
 		v.Reason = reason
 	}
-	v.Read, v.Inner = false, false
+	v.Read, v.Inner, v.Conditions = false, false, nil
 	v.Why = why
 }
 
 // classification collects the verdict for a single statement.
 type classification struct {
-	c           *Classifier
-	cat         *Catalog
-	budget      *budget
-	nested      bool // true for the statement inside EXPLAIN or PREPARE
-	standbyHint bool // true if the query string has the comment hint pgproxy:standby
+	c            *Classifier
+	cat          *Catalog
+	budget       *budget
+	nested       bool // true for the statement inside EXPLAIN or PREPARE
+	standbyHint  bool // true if the query string has the comment hint pgproxy:standby
+	sameSettings bool // see verdictAssuming
 	// parameters lists the parameter types declared by PREPARE. Their domain constraints run when the
 	// statement is executed.
 	parameters []string
@@ -257,6 +268,7 @@ type classification struct {
 	validControl         bool
 	setsPath             bool
 	setsTxTimeout        bool
+	setter               bool
 	proof
 }
 
@@ -267,12 +279,16 @@ func (p *classification) markNotRead(why string) { p.read, p.reason = false, why
 // if st evaluates expressions. In that case, a call of a function that is not in the catalog is assumed to
 // change the session, unless the query has the pgproxy:standby hint.
 func (p *classification) scan(st statement, queries bool) scan {
-	s := scan{c: p.c, cat: p.cat, queries: queries}
+	s := scan{c: p.c, cat: p.cat, queries: queries, sameSettings: p.sameSettings}
 	s.run(st)
 	if p.cat != nil {
 		var u uses
 		u.collect(st, false, p.budget)
 		u.typeNames = append(u.typeNames, p.parameters...)
+		if p.sameSettings && slices.Contains(u.calls, currentSetting) { // only a user-defined function of this name counts
+			u.calls = slices.DeleteFunc(u.calls, func(name string) bool { return name == currentSetting })
+			u.possibleCalls = append(u.possibleCalls, currentSetting)
+		}
 		proven := p.follow(&u, true)
 		proven.schema = proven.schema || !schemaIndependent(st)
 		if p.cat.closure.looksUpConstant(st, &u) {

@@ -15,6 +15,7 @@ type node struct {
 	view        bool // the node reads a view
 	facts       facts
 	settings    []string
+	settingRead *SettingRead // set if facts has factCustomSetting
 	next        []int32
 	read        int32 // hash bucket of the table that the node reads, or -1
 	written     int32
@@ -94,6 +95,7 @@ type walkResult struct {
 	facts         facts
 	why           string
 	settings      []string
+	settingsRead  []SettingRead
 	reads, writes []uint16
 	visits        int // number of nodes visited
 }
@@ -148,12 +150,15 @@ func (g *graph) follow(from []int32, overrideOf func(name string) override) walk
 			}
 		}
 		f &= v.mask
-		if f&factPrimary != 0 && out.why == "" {
+		if f&(factPrimary|factCustomSetting) != 0 && out.why == "" {
 			out.why = n.why
 		}
 		out.facts |= f
 		if f&factAsks != 0 {
 			out.settings = append(out.settings, n.settings...)
+		}
+		if f&factCustomSetting != 0 {
+			out.settingsRead = append(out.settingsRead, *n.settingRead)
 		}
 		if n.read >= 0 {
 			out.reads = append(out.reads, uint16(n.read))

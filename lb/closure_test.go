@@ -46,6 +46,21 @@ func proven(v *lb.Verdict) string {
 	return out
 }
 
+// conditions lists the custom settings that the session must determine for sql to be a read.
+func conditions(v *lb.Verdict, sql string) string {
+	direct, ok := lb.SettingsRead([]byte(sql), lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
+	if v.Conditions == nil || v.Conditions.InText && !ok {
+		return fmt.Sprint("read: ", v.Read)
+	}
+	out := fmt.Sprint("read: ", v.Read, ", with")
+	for _, read := range append(direct, v.Conditions.Settings...) {
+		if out += " " + read.Name; read.OrNull {
+			out += "?"
+		}
+	}
+	return fmt.Sprint(out, ": ", v.Conditions.Met.Read)
+}
+
 // TestClosure runs the scripts in testdata/closure, which create objects on a real server and check the
 // verdicts for statements that use them.
 func TestClosure(t *testing.T) {
@@ -70,6 +85,10 @@ func TestClosure(t *testing.T) {
 			case "prove":
 				for text := range strings.SplitSeq(d.Input, "\n") {
 					fmt.Fprintln(&out, proven(classify(catalog, text)))
+				}
+			case "conditions":
+				for text := range strings.SplitSeq(d.Input, "\n") {
+					fmt.Fprintln(&out, conditions(classify(catalog, text), text))
 				}
 			default:
 				d.Fatalf(t, "unknown command %s", d.Cmd)

@@ -71,6 +71,11 @@ const (
 	// factNeedsTx means that the code may leave something in its transaction although it counts as a read: it opens
 	// a cursor, or only read_functions says that it changes nothing.
 	factNeedsTx
+	// factCustomSetting means that the code reads a custom setting whose name is known. It has the effect of factPrimary,
+	// unless the session determines the value (custom_settings.go).
+	factCustomSetting
+	// factSets means that the code may change a setting, at least until the end of the transaction.
+	factSets
 )
 
 // factsOfSession are the facts about session state that outlasts the transaction. They are ignored for
@@ -78,7 +83,7 @@ const (
 const factsOfSession = factUnproven | factAsks | factPins | factAsksAll | factUnqueryable | factSurvivesReset
 
 // factsNotOfRead are the facts that are ignored for functions listed in read_functions.
-const factsNotOfRead = factsOfSession | factPrimary | factSideEffects | factEscapesReadOnly
+const factsNotOfRead = factsOfSession | factPrimary | factCustomSetting | factSideEffects | factEscapesReadOnly
 
 // factsUnknown are the facts assumed for code that could not be analyzed.
 const factsUnknown = factUnproven | factPrimary | factSideEffects | factReadsAny | factWritesAny | factUnknown | factEscapesReadOnly
@@ -92,8 +97,9 @@ const factsAnyTable = factsUnknown | factAsks | factPins | factAsksAll
 // uses is the result of analyzing a statement, a routine's source code or a stored expression tree. It holds
 // the facts of the code itself, and the names or OIDs of the objects that the code calls, reads and writes.
 type uses struct {
-	facts    facts
-	settings []string // names of the settings that the code changes
+	facts        facts
+	settings     []string // names of the settings that the code changes
+	settingsRead []SettingRead
 
 	// The following fields hold names found in SQL or PL/pgSQL code.
 	calls []string // functions that are called with an argument list
@@ -124,6 +130,7 @@ type uses struct {
 
 // compact sorts all lists in u and removes duplicates.
 func (u *uses) compact() {
+	u.settingsRead = compactReads(u.settingsRead)
 	for _, l := range u.lists() {
 		slices.Sort(*l)
 		*l = slices.Compact(*l)
@@ -148,6 +155,7 @@ func (u *uses) oids() []*[]uint32 {
 // union adds the contents of o to u.
 func (u *uses) union(o *uses) {
 	u.facts |= o.facts
+	u.settingsRead = append(u.settingsRead, o.settingsRead...)
 	u.modifies = u.modifies || o.modifies
 	u.namesArguments = u.namesArguments || o.namesArguments
 	u.derivesTables = u.derivesTables || o.derivesTables

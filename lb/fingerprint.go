@@ -100,6 +100,8 @@ type lexer struct {
 	// and all elements of lists. A DO statement turns it on, because its code is a string. A semicolon turns
 	// it off again unless allVerbatim is true.
 	verbatim, allVerbatim bool
+	// If namesParameters is true, a parameter becomes a word such as $1 instead of a literal.
+	namesParameters bool
 
 	// If recordOffsets is true, the lexer records where the semicolons and comments are in s.
 	recordOffsets bool
@@ -568,7 +570,11 @@ func (l *lexer) dollar(i int) int {
 		for j < len(s) && class[s[j]]&classDigit != 0 {
 			j++
 		}
-		l.literal()
+		if l.namesParameters {
+			l.out = append(append(l.out, tagWord), s[i:j]...)
+		} else {
+			l.literal()
+		}
 		return j
 	}
 	if j < len(s) && class[s[j]]&classIdentStart != 0 {

@@ -103,6 +103,15 @@ type Verdict struct {
 	// TwoPhase is true if the only statement is PREPARE TRANSACTION.
 	TwoPhase bool
 
+	// Setter is true if the only statement is a SET LOCAL that a standby may run, or has the form of a SELECT of
+	// set_config. In that case EffectSetConfig is set, and [Assignments] must examine each query string.
+	Setter bool
+	// Conditions is set if the query may run on a standby provided that the session determines the custom settings
+	// that it reads.
+	Conditions *Conditions
+
+	// settingsRead lists the custom settings that the code behind the query reads.
+	settingsRead []SettingRead
 	// confined is true if the query can neither make a read-only transaction read-write nor write in spite of
 	// it, unless it calls set_config directly. namesSetConfig is true if the query string mentions
 	// set_config. StaysReadOnly uses both.
@@ -145,6 +154,8 @@ type Verdict struct {
 	// MovesMeaning is true if code that the query calls may change a setting that affects parsing (see
 	// [DecidesMeaning]), for the rest of the transaction or longer.
 	MovesMeaning bool
+	// SetsIndirectly is true if code that the query calls may change any setting, for the rest of the transaction or longer.
+	SetsIndirectly bool
 	// Clock is true if the result may depend on the server's clock.
 	Clock bool
 	// Folds is true if the query may call a function that is declared IMMUTABLE although it reads a table,

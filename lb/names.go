@@ -59,7 +59,9 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 			if ts.inUserSchema(i) {
 				u.qualified = append(u.qualified, ts.at(i-2).name()+"."+t.name())
 			}
-			if procedural || isCall(ts, i) {
+			if read, ok := ts.settingRead(i); ok && procedural {
+				u.settingsRead, u.possibleCalls = append(u.settingsRead, read), append(u.possibleCalls, currentSetting)
+			} else if procedural || isCall(ts, i) {
 				u.calls = append(u.calls, t.name())
 			} else {
 				u.possibleCalls = append(u.possibleCalls, t.name())

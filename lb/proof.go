@@ -25,6 +25,7 @@ type proof struct {
 	facts         facts
 	why           string
 	settings      []string
+	settingsRead  []SettingRead
 	reads, writes []uint16
 	schema        bool // the result depends on the schema; see Tables.Schema
 	missing       bool // the statement names a table that is not in the catalog
@@ -37,6 +38,7 @@ func (p *proof) add(o *proof) {
 		p.why = o.why
 	}
 	p.settings = append(p.settings, o.settings...)
+	p.settingsRead = append(p.settingsRead, o.settingsRead...)
 	p.reads = append(p.reads, o.reads...)
 	p.writes = append(p.writes, o.writes...)
 	p.schema = p.schema || o.schema
@@ -96,7 +98,7 @@ func (p *classification) follow(u *uses, direct bool) proof {
 	out.facts |= found.facts
 	out.why = found.why
 	out.settings = append(out.settings, found.settings...)
-	out.reads, out.writes = found.reads, found.writes
+	out.reads, out.writes, out.settingsRead = found.reads, found.writes, found.settingsRead
 	out.settings = g.expandFacts(&out.facts, out.settings)
 	return out
 }
@@ -126,7 +128,8 @@ func (v *Verdict) conclude(p *proof) {
 	}
 	v.Clock, v.Folds, v.NeedsTx = f&factClock != 0, f&factFolds != 0, f&factNeedsTx != 0
 	v.OtherPath, v.MovesPath = f&factOwnPath != 0, f&factMovesPath != 0
-	v.MovesMeaning = f&factMovesMeaning != 0
+	v.MovesMeaning, v.SetsIndirectly = f&factMovesMeaning != 0, f&factSets != 0
+	v.settingsRead = compactReads(p.settingsRead)
 	v.Writes.Shared = f&factShared != 0
 	if !p.complete || v.Unknown {
 		return

@@ -9,8 +9,9 @@ type scan struct {
 	cat *Catalog // nil if the catalog is not loaded
 	// queries is true if the statement evaluates expressions, so that a name before a parenthesis is a
 	// function call. It is false for utility statements.
-	queries bool
-	sampled bool // true if TABLESAMPLE has been seen
+	queries      bool
+	sameSettings bool // see verdictAssuming
+	sampled      bool // true if TABLESAMPLE has been seen
 
 	hardReason string // why the statement may write, lock or change the session
 	softReason string // why the result may differ between servers
@@ -67,7 +68,7 @@ func (s *scan) name(st statement, i int) {
 	}
 	if s.c.writeFunctions[t.text] {
 		s.hardReason = "function " + t.text
-	} else if s.c.readFunctions[t.text] {
+	} else if s.c.readFunctions[t.text] && t.text != "set_config" { // a move to the primary would not repeat a read
 		return
 	}
 	if systemName(t.text) {
@@ -79,7 +80,7 @@ func (s *scan) name(st statement, i int) {
 		}
 		return
 	}
-	if effects, ok := serverDependent(t.text); ok {
+	if effects, ok := serverDependent(t.text); ok && !(s.sameSettings && t.text == currentSetting) {
 		s.softReason = "function " + t.text
 		s.sideEffects = s.sideEffects || !sideEffectFreeFunctions[t.text]
 		if s.c.declaredSessionNeutral(t.text) {
@@ -131,7 +132,7 @@ func (s *scan) addProof(proven *proof) {
 	s.effects |= proven.facts.effects()
 	s.sideEffects = s.sideEffects || proven.facts&factSideEffects != 0
 	const session = factAsks | factUnqueryable | factSurvivesReset
-	if proven.facts&(factPrimary|session) != 0 && s.softReason == "" {
+	if (proven.facts&(factPrimary|session) != 0 || proven.facts&factCustomSetting != 0 && !s.sameSettings) && s.softReason == "" {
 		s.softReason = cmp.Or(proven.why, "reads or calls an object that could not be analyzed")
 	}
 	// A statement that changes the session must run on the primary even if it has the pgproxy:standby hint.

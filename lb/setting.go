@@ -49,6 +49,9 @@ func (p *classification) set(st statement) {
 		p.effects |= EffectToDefault
 	}
 	if local {
+		if len(p.settings) == 1 && p.effects&(EffectToDefault|EffectTemp) == 0 {
+			_, p.setter = SetterName(p.settings[0])
+		}
 		p.makeLocal()
 	}
 }

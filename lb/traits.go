@@ -37,7 +37,10 @@ func (b *graphBuilder) markFolding(objects []*object) (readsSetting string) {
 		if o.analyzed && !exempt && found.facts&factSetting != 0 && (readsSetting == "" || o.name < readsSetting) {
 			readsSetting = o.name
 		}
-		switch changes := found.facts&(factReadsAny|factPrimary|factClock) != 0; {
+		if found.facts&factCustomSetting != 0 { // a plan may hold the value of another transaction
+			b.addFacts(n, factPrimary, "function "+o.name)
+		}
+		switch changes := found.facts&(factReadsAny|factPrimary|factCustomSetting|factClock) != 0; {
 		case !changes && o.isLookup(found.reads):
 			lookups[n] = true
 		case changes, len(found.reads) > 0:

@@ -43,7 +43,11 @@ func readTree(text string) uses {
 func (u *uses) field(name, value, text string, i int) {
 	switch name {
 	case "funcid":
-		u.call(number(value), text[i:])
+		if read, ok := treeSettingRead(number(value), text, i); ok {
+			u.settingsRead = append(u.settingsRead, read)
+		} else {
+			u.call(number(value), text[i:])
+		}
 	case "opfuncid", "aggfnoid", "winfnoid":
 		u.function(number(value))
 	case "opno", "eqop", "sortop":
@@ -139,7 +143,7 @@ func (u *uses) call(oid uint32, rest string) {
 			u.facts |= factAnySequence
 		}
 	case oidSetConfig:
-		u.facts |= factSideEffects | factPrimary
+		u.facts |= factSideEffects | factPrimary | factSets
 		args := arguments(rest)
 		name, ok := constant(args, 0, oidText)
 		name = foldSetting(decodeText(name))

@@ -39,6 +39,9 @@ type Deps struct {
 	// RequestProbe requests an immediate probe of a backend. It is called when a connection to that backend
 	// has failed.
 	RequestProbe func(backend string)
+	// WatchSetting makes the health checks report a custom setting in Observation.EmptySettings. It must not block, and
+	// may be nil.
+	WatchSetting func(name string)
 	// GoesOn probes a backend and reports whether the server instance that started at began is still running.
 	// began is in microseconds since the Unix epoch; 0 means the instance that was seen last. GoesOn applies
 	// its own timeout.

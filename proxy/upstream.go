@@ -92,6 +92,7 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 		BelowTLS:       func(raw net.Conn) net.Conn { return &tlsTransport{Conn: raw} },
 		Builtins:       &s.builtins,
 		EndReplaced:    u.endReplacedSessions,
+		WatchSetting:   deps.WatchSetting,
 		ReplayBlocked:  u.leaveBlockedStandby,
 		CommittingPIDs: u.committingPIDs,
 		StateChanged:   func() { u.announced = u.announcePause(u.announced) },

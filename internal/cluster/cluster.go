@@ -133,6 +133,8 @@ type Observation struct {
 	Isolation string // the server's default_transaction_isolation; "" if unknown
 	Slots     int    // number of connections that the server allows to non-superusers; 0 if unknown
 	FreeSlots int    // unused part of Slots; negative if superusers use reserved connections
+	// EmptySettings lists those of the watched custom settings for which the server has no default.
+	EmptySettings []string
 	// LoginRefused is the server's error message if it rejects logins of the monitor role. The server can
 	// still be Ready through a session that it accepted earlier.
 	LoginRefused string

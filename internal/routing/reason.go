@@ -84,7 +84,7 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	ServerSpecific: {
 		"server_specific", "the result depends on the server, as with system catalogs, settings and unlogged tables",
-		"if any server's result will do, add the comment /* pgproxy: standby */; for an unlogged table, only SET LOGGED helps",
+		"set a custom setting before the read, or read it as nullif(current_setting(name, true), ''); if any server's result will do, add the comment /* pgproxy: standby */; for an unlogged table, only SET LOGGED helps",
 	},
 	Catalog: {
 		"not_analyzed", "pgproxy was loading the catalog, or could not analyze the statement",
@@ -103,8 +103,8 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 		"remove the cause of the error in the standby's server log; the reads then return to the standbys within ten minutes",
 	},
 	SetConfig: {
-		"set_config", "the transaction has called set_config or changed a custom setting, which keeps it on the primary",
-		"no change helps for a custom setting, such as a tenant; for a built-in setting, use SET LOCAL instead",
+		"set_config", "the transaction has changed a setting in a way that keeps it on the primary",
+		"at READ COMMITTED, send set_config(name, value, true) alone, with constants or parameters that are not NULL; for a built-in setting, use SET LOCAL instead",
 	},
 
 	ByClient: {"client", "the client prepared the statement", ""},
@@ -123,11 +123,11 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	InTransaction: {
 		"in_transaction", "pool.prepare does not apply to a transaction that has begun on a server",
-		"let the driver prepare the statement, or use until_write with a plain BEGIN and read before the first write, lock, SET or set_config",
+		"let the driver prepare the statement, or use until_write with a plain BEGIN and read before the first write, lock or change of a built-in setting; a transaction that sets a tenant must run on a standby",
 	},
 	Ineligible: {
 		"ineligible", "the statement, its batch or the session's state does not meet the conditions of pool.prepare",
-		"let the driver prepare the statement",
+		"let the driver prepare the statement; a read that depends on a custom setting needs a parameter",
 	},
 	PrepareOff: {"off", "pool.prepare does not apply to the session", "set pool.mode: transaction and add a rule to pool.prepare"},
 	SchemaUnknown: {

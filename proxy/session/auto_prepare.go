@@ -122,7 +122,10 @@ func (c *Core) prepareRead(base []byte) *autoStatement {
 		return nil
 	}
 	st := c.input.queued[0].st
-	if !st.isPlainRead() || !c.exchange.atRest() {
+	if !st.isPlainRead() || !c.exchange.atRest() && !c.exchange.atRestWithTenant() {
+		return nil
+	}
+	if st.verdict.Conditions != nil && c.input.batch.servesOneTenant(st.verdict, c.input.boundParameters(base)) {
 		return nil
 	}
 	if mode == PrepareSample {

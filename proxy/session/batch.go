@@ -11,9 +11,11 @@ type batch struct {
 	state batchState
 	slot  Slot // destination; None until the batch is routed
 
-	queriesChannels bool // the batch may call pg_listening_channels
-	queriesPrepared bool // the batch may read pg_prepared_statements
-	leavesState     bool // a message already sent may change session state
+	queriesChannels bool           // the batch may call pg_listening_channels
+	queriesPrepared bool           // the batch may read pg_prepared_statements
+	leavesState     bool           // a message already sent may change session state
+	setterRefused   routing.Reason // why a standby may not run the batch's setter
+	lacksParameter  bool           // see servesOneTenant
 	// startSeq is the sequence number of the last change to the session's prepared statements before this
 	// batch.
 	startSeq uint64
@@ -25,6 +27,7 @@ type batch struct {
 
 	kind          batchKind
 	fitsStandbyTx bool // a transaction on a standby can run every message
+	hasSetter     bool // a message prepares or runs a setter
 	// beginsBalanced is true if the batch has the BEGIN of a transaction that may write but can start on a standby.
 	beginsBalanced bool
 	examined       bool // the core has decided whether to prepare the batch as a plain read
@@ -85,6 +88,9 @@ const (
 	batchOnStandby                    // part of the batch was sent to a standby, none to the primary
 	batchOnPrimary                    // part of the batch was sent to the primary
 )
+
+// setterFits reports whether the batch has a setter, and a transaction on a standby can run the batch.
+func (b *batch) setterFits() bool { return b.hasSetter && b.fitsStandbyTx }
 
 // begun reports whether any part of the batch has been sent to a server.
 func (b *batch) begun() bool { return b.state >= batchOnStandby }

@@ -168,7 +168,7 @@ func (n *statements) reclassify(st *statement) {
 		st.verdict = n.env.Classify(sql)
 	default: // the query string was not retained
 		v := *st.verdict
-		v.Read, v.Quiet, v.Clean = false, false, false
+		v.Read, v.Quiet, v.Clean, v.Conditions = false, false, false, nil
 		st.verdict = &v
 	}
 }
@@ -207,7 +207,8 @@ func (n *statements) standbyCanRun(v *lb.Verdict, onStandby bool) bool {
 		if st == nil {
 			return onStandby
 		}
-		return st.sql != nil && st.verdict.Inner || st.sql == nil && st.parse != nil && st.verdict.Read
+		// The conditions of a verdict were checked only for the last message that named the statement.
+		return st.sql != nil && st.verdict.Inner || st.sql == nil && st.parse != nil && st.verdict.Read && st.verdict.Conditions == nil
 	}
 	return false
 }

@@ -144,6 +144,13 @@ func (c *Core) classifyNext(b []byte) bool {
 func (c *Core) classify(typ byte, b []byte) message {
 	c.statements.setParseContext(c.exchange.batchSharing().Schema, c.settings.sessionParseKey())
 	m := c.statements.classify(typ, b, typ == pgwire.Parse && c.exchange.holdsNoMessages())
+	switch v := m.statementVerdict(); {
+	case v == nil:
+	case v.Setter:
+		c.classifySetter(&m, v, b)
+	case v.Conditions != nil:
+		c.chooseVerdict(&m, v, b)
+	}
 	c.sequences.noteLastvalQuery(&m)
 	m.bindsTime = typ == pgwire.Bind && c.exchange.startMayMove() && bindsRelativeTime(b[pgwire.HeaderLen:])
 	return m

@@ -51,7 +51,8 @@ func (c *Core) prepareQuery(base []byte) *autoStatement {
 		return nil
 	}
 	m := &c.input.queued[0]
-	if !isPlainRead(m.verdict) || m.n != len(base) || m.n > maxPlainRead || !c.exchange.atRest() || c.exchange.conn(c.input.batch.slot).input != inputMessages {
+	if !isPlainRead(m.verdict) || m.n != len(base) || m.n > maxPlainRead || !c.exchange.atRest() && !c.exchange.atRestWithTenant() ||
+		c.exchange.conn(c.input.batch.slot).input != inputMessages {
 		return nil
 	}
 	if c.buffers.query == nil {
@@ -59,7 +60,7 @@ func (c *Core) prepareQuery(base []byte) *autoStatement {
 	}
 	q, sql := c.buffers.query, m.sqlText(base)
 	p, ok := c.env.(Preparation)
-	if !ok || m.n != pgwire.HeaderLen+len(sql)+1 || !replacer.FindParameters(sql, &q.found) {
+	if !ok || m.n != pgwire.HeaderLen+len(sql)+1 || !replacer.FindParameters(sql, &q.found) || c.input.batch.servesOneTenant(m.verdict, len(q.found.List)) {
 		return nil
 	}
 	q.st.parse = appendParameterizedParse(q.st.parse[:0], sql, q.found.List)
@@ -130,7 +131,7 @@ func (x *exchange) sendParameterized(slot Slot, a *autoStatement, m *message, b 
 
 // runsParameterized reports whether the prepared plain read in flight stands for a simple query.
 func (x *exchange) runsParameterized() bool {
-	return len(x.replay.messages) > 0 && x.replay.messages[0].typ == pgwire.Query
+	return len(x.replay.messages) > x.replay.done && x.replay.messages[x.replay.done].typ == pgwire.Query
 }
 
 // mayPass reports whether an error with this SQLSTATE may be due to the state of its server rather than to the statement.

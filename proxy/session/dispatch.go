@@ -42,6 +42,9 @@ func (c *Core) routeQueued(base []byte) sendStep {
 		if c.exchange.hasUnopenedTx() && c.continueUnopened(base) {
 			return sendNothing
 		}
+		if c.input.batch.hasSetter {
+			c.router.restrictSetter()
+		}
 		c.router.restrictToMovable()
 		if c.input.batch.beginsBalanced && c.deferBegin(base) {
 			return sendNothing

@@ -55,6 +55,7 @@
 //   - router chooses the server (route.go, place.go). It decides how much WAL a standby must have replayed
 //     (read_position.go), which commits must be visible on the primary (monotonic_read.go), and whether a
 //     transaction stays on its standby (standby_tx.go, until_write.go) or needs no server (unopened_tx.go).
+//     A transaction can take its settings along (setters.go), and may read them on a standby (custom_settings.go).
 //     A transaction that moves keeps its transaction_timeout (tx_timeout.go).
 //   - exchange tracks the messages in flight. It sends them (send.go), interprets the responses
 //     (responses.go) and handles the loss of a server (lost_statements.go). After a loss, a statement either

@@ -18,12 +18,13 @@ type message struct {
 	keepsPortal bool
 	// beginsBalanced is true if the message begins a transaction that may write but can start on a standby.
 	beginsBalanced bool
-	void           bool    // the message's batch failed in such a transaction, so a move does not repeat it
+	void           bool    // the message failed or was skipped on a standby, so a move does not repeat it
 	refused        refusal // why a read-only session may not run the message; see checkReadOnly
 	off, n         int     // offset in the input and total size, in bytes
 	received       int     // bytes available; less than n for a large message
 
 	verdict *lb.Verdict // classification of the SQL that a Query, Parse or Execute carries or runs
+	setter  *setter     // set if the message prepares or runs a setter
 	// st is the statement that Parse creates, or that Bind, Describe, Close or Execute refers to.
 	st      *statement
 	prev    *statement // for Parse, the statement that previously had the name
@@ -63,6 +64,9 @@ func (m *message) sqlText(base []byte) []byte {
 	sql, _, _ := pgwire.CString(m.bytes(base)[pgwire.HeaderLen:])
 	return sql
 }
+
+// runs reports whether the message runs a statement.
+func (m *message) runs() bool { return m.typ == pgwire.Query || m.typ == pgwire.Execute }
 
 func (m *message) endsBatch() bool {
 	return m.typ == pgwire.Query || m.typ == pgwire.Sync || m.typ == pgwire.FunctionCall

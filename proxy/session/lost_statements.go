@@ -60,6 +60,7 @@ func (c *Core) serverLost(slot Slot, why string) {
 		c.router.noteResponse(slot) // the server may have run some of the statements
 	}
 	if slot == Primary {
+		c.exchange.abandonRehearsal(s)
 		c.exchange.conn(Primary).reportLostWrites(c.env)
 	}
 	if slot == Primary && !refused {
@@ -143,7 +144,8 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	case !repeatable: // the batches cannot run again, so report errors (rules 3 and 4)
 		x.failLostBatches(slot, gone, open, l)
 	default: // the batches are safe to run again (rule 2)
-		if !x.txOnStandby.mayWrite && !x.txMoving() { // a move restores the savepoints and SET LOCAL without the client's help
+		// A move restores the savepoints and setters without the client's help.
+		if !x.txOnStandby.mayWrite && !x.txMoving() && !slices.ContainsFunc(replay.answered(), changesSetting) {
 			x.rollbackSettings()
 		}
 		return true

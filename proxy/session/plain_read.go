@@ -12,6 +12,7 @@ import (
 //     row limit, and Sync. So no portal is suspended or outlives the batch. A lone Query qualifies too (constants.go).
 //  2. No client message is in flight, any transaction is unopened (unopened_tx.go), and the session has none of
 //     pinReads. So an error undoes nothing, there is no snapshot or SET LOCAL, and no temporary table hides a table.
+//     atRestWithTenant describes the one exception.
 //  3. The statement is proven to change nothing, so it may run twice. It does not use the clock, because Parse
 //     turns 'now' into a constant. It calls no function whose result a plan would keep (lb.Verdict.Folds).
 
@@ -50,6 +51,16 @@ func (in *input) hasPlainShape(base []byte) bool {
 		rest = rest[1:]
 	}
 	return len(rest) == 2 && string(rest[0].bytes(base)) == executeUnnamedPortal && rest[1].typ == pgwire.Sync && rest[1].n == pgwire.HeaderLen
+}
+
+// boundParameters returns the number of parameters of a queue for which hasPlainShape is true.
+func (in *input) boundParameters(base []byte) int {
+	bind := &in.queued[0]
+	if bind.typ == pgwire.Parse {
+		bind = &in.queued[1]
+	}
+	n, _ := bindParameters(bind.bytes(base)[pgwire.HeaderLen:])
+	return n
 }
 
 // atRest reports whether the exchange meets condition 2, and can keep the queued messages for a second try.

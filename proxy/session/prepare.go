@@ -326,10 +326,26 @@ func (p preparer) describe(name string, st *statement, why describeReason) {
 // the statements that the primary lacks and whose result columns the client already knows. It returns false
 // if the messages must wait for those descriptions.
 func (p preparer) readyToReplay(messages []message) bool {
-	s := p.s
-	if s.describing > 0 {
+	if p.s.describing > 0 {
 		return false
 	}
+	for _, m := range p.missingForReplay(messages) {
+		if p.s.version(m.name) != m.st.version { // several messages may use one statement
+			p.reprepare(m.name, m.st, describeFirst)
+		}
+	}
+	return p.s.describing == 0
+}
+
+// namedStatement is a statement with its name on a server.
+type namedStatement struct {
+	name string
+	st   *statement
+}
+
+// missingForReplay returns the statements that readyToReplay must prepare for the messages.
+func (p preparer) missingForReplay(messages []message) (missing []namedStatement) {
+	s := p.s
 	parsed := make(map[*statement]bool)
 	for i := range messages {
 		m := &messages[i]
@@ -346,10 +362,10 @@ func (p preparer) readyToReplay(messages []message) bool {
 			continue
 		}
 		if st != nil && st.result != 0 && (st.parse != nil || m.typ == pgwire.Query && st.sql != nil) && !parsed[st] && !p.isRejected(st) && s.version(name) != st.version {
-			p.reprepare(name, st, describeFirst)
+			missing = append(missing, namedStatement{name, st})
 		}
 	}
-	return s.describing == 0
+	return missing
 }
 
 // rejectStatement handles a message that uses a prepared statement whose next use must fail, for example

@@ -150,7 +150,9 @@ const InFlight = math.MaxUint64
 func (pl *router) hasOthersWrites(backend string) bool {
 	b := &pl.input.batch
 	if b.writesRound == InFlight {
-		b.writesRound = 0
+		if b.writesRound = 0; b.hasSetter {
+			b.writesRound = pl.schemaRound()
+		}
 		tx := pl.exchange.standbyTx()
 		snapshot := tx.snapshot && !tx.answered
 		for i := range pl.input.queued {

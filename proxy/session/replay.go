@@ -21,10 +21,12 @@ type replayBuffer struct {
 	from int
 
 	forwarded  responseCount // responses of the oldest unanswered batch that the client has received
+	completed  uint16        // statements of that batch that a standby has completed
 	resultSent bool          // the client has received a row or an error for the oldest unanswered batch
 	slot       Slot          // slot to which the messages were sent
 	incomplete bool          // a message was too large to keep or must not run again
 	pending    bool          // the batches are waiting to be sent to the primary
+	rehearsed  bool          // the primary has been sent the statements of rehearse
 	toSkip     responseCount // responses to skip during replay, because the client already has them
 }
 
@@ -64,7 +66,7 @@ func (l *replayBuffer) record(m *message, b []byte) {
 }
 
 // insertAnswered adds a Query that counts as answered, ahead of the unanswered batches. Unless the buffer is empty, it must
-// be about to be sent to the primary, because forgetReads needs the bytes in the order of the messages.
+// be about to be sent to the primary, because forget needs the bytes in the order of the messages.
 func (l *replayBuffer) insertAnswered(m message, b []byte) {
 	m.off, l.buf = len(l.buf), append(l.buf, b...)
 	l.messages = slices.Insert(l.messages, l.done, m)
@@ -79,7 +81,24 @@ func (l *replayBuffer) batchAnswered() {
 			break
 		}
 	}
-	l.resultSent, l.forwarded = false, responseCount{}
+	l.resultSent, l.forwarded, l.completed = false, responseCount{}, 0
+}
+
+// answered returns the messages that have been answered but belong to the open transaction.
+func (l *replayBuffer) answered() []message { return l.messages[l.from:l.done] }
+
+// voidFailed marks the messages of the oldest unanswered batch that follow its completed statements.
+func (l *replayBuffer) voidFailed() {
+	completed, needsSync := l.completed, l.completed > 0
+	for i := l.done; i < len(l.messages); i++ {
+		m := &l.messages[i]
+		if m.void = completed == 0 && !(needsSync && m.typ == pgwire.Sync); m.runs() && !m.void {
+			completed--
+		}
+		if m.endsBatch() {
+			return
+		}
+	}
 }
 
 // trim discards the batches that have been answered.
@@ -92,15 +111,15 @@ func (l *replayBuffer) trim() {
 	}
 }
 
-// forgetReads removes answered reads from the buffer, because they need not run again if the
-// transaction moves to the primary. It keeps the messages that built the transaction's state, such as BEGIN
-// and SET LOCAL.
-func (l *replayBuffer) forgetReads() {
+// forget removes the void messages from the buffer. If reads is true it also removes the answered reads, because they need
+// not run again if the transaction moves to the primary. It keeps the messages that built the transaction's state, such as
+// BEGIN and SET LOCAL.
+func (l *replayBuffer) forget(reads bool) {
 	kept, size, done, full := 0, 0, l.done, false
 	for i := range l.messages {
 		m := l.messages[i]
 		ends := m.typ == pgwire.Sync || m.typ == pgwire.Flush
-		if i < l.from || i < l.done && (m.isRead() || m.void || ends && !full) {
+		if i < l.from || i < l.done && (reads && m.isRead() || m.void || ends && !full) {
 			done--
 			continue
 		}
@@ -223,9 +242,10 @@ func (x *exchange) sendReplayBuffer() {
 		// unnamed statement.
 		p.discardForeignPlans(x.env, replay.messages[replay.from:], x.settings.currentParseKey(p))
 	}
-	if !x.preparer(Primary).readyToReplay(replay.messages[replay.from:]) {
+	if !x.readyToReplay() {
 		return
 	}
+	replay.rehearsed, replay.completed = false, 0
 	moved := x.txOnStandby
 	if moved.answered && moved.usesTime {
 		x.writableCold().retimed = retimedTx{open: true, first: moved.first}
@@ -234,11 +254,14 @@ func (x *exchange) sendReplayBuffer() {
 	replay.pending, replay.resultSent, replay.toSkip, replay.slot = false, false, replay.forwarded, Primary
 	p.beginProof(x.sharing.Proof)
 	skip := p.pending()
-	x.sendAgain(replay.messages[replay.from:replay.done], true)
-	if x.replaysBalancedTx() {
+	x.sendAgain(replay.answered(), true)
+	if x.replaysBalancedTx() || moved.failed || slices.ContainsFunc(replay.answered(), changesSetting) {
 		x.resumeOnPrimary(&moved, skip)
 	} else if moved.answered {
 		x.checkIsolation(&moved)
+	}
+	if !moved.answered && !moved.failed {
+		x.shortenTimerBeforeResult(&moved)
 	}
 	if x.sendAgain(replay.messages[replay.done:], false) && x.input.batch.open {
 		x.input.batch.state = batchOnPrimary // the client has yet to send the rest of the last batch
@@ -397,7 +420,7 @@ func (x *exchange) failReplay(raw []byte) {
 	replay := &x.replay
 	messages, done := replay.messages, replay.done
 	// The buffer decides this, because the transaction may already have been sent to a primary that was then lost.
-	begun := slices.ContainsFunc(messages[replay.from:done], func(m message) bool { return m.beginsStandbyTx() })
+	begun := slices.ContainsFunc(replay.answered(), func(m message) bool { return m.beginsStandbyTx() })
 	ends := onlyEndsTx(slices.Concat(messages[done:], x.input.queued)) // even a failed COMMIT ends its transaction
 	*replay = replayBuffer{}
 	x.txOnStandby = standbyTransaction{}

@@ -124,6 +124,12 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	internal := e != nil && e.hidden
 	switch typ {
 	case pgwire.DataRow, pgwire.CopyData:
+		if e != nil && e.setter != nil {
+			if !e.setter.sameRow(slot, e, body) {
+				c.abandonResume()
+			}
+			return !internal && c.exchange.shouldForwardRow(slot, e)
+		}
 		if internal {
 			if e.purpose == purposeResume && slot == Primary && c.exchange.refusesLevel(body) {
 				c.abandonResume()
@@ -134,7 +140,7 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 		if e != nil && e.verdict != nil && e.verdict.Effects&lb.EffectSetConfig != 0 {
 			c.settings.noteConfig(body)
 		}
-		return !internal && (e != nil || slot == Primary) && c.exchange.shouldForwardRow(slot)
+		return !internal && (e != nil || slot == Primary) && c.exchange.shouldForwardRow(slot, e)
 	case pgwire.ReadyForQuery:
 		return c.handleReady(slot, body)
 	case pgwire.ErrorResponse:
@@ -283,7 +289,7 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 		c.closeConn(slot, "")
 		return false
 	}
-	// Without the transaction's BEGIN or savepoints, the client's next statements would have another meaning.
+	// Without the transaction's BEGIN, setters or savepoints, the client's next statements would have another meaning.
 	if slot == Primary && e.purpose == purposeResume {
 		c.abandonResume()
 		return false

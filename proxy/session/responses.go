@@ -50,13 +50,13 @@ func (x *exchange) withdrawRows(r unsentRows) {
 }
 
 // shouldForwardRow reports whether to forward a row, and records that the client has received part of a
-// result. It returns false while the responses of a replayed batch are being skipped.
-func (x *exchange) shouldForwardRow(slot Slot) bool {
+// result. It returns false while the responses of a replayed batch are being skipped. e is the pending response, or nil.
+func (x *exchange) shouldForwardRow(slot Slot, e *pendingResponse) bool {
 	if x.replay.toSkip.any() {
 		return false
 	}
 	x.replay.resultSent = true
-	if slot == Standby {
+	if slot == Standby && e.setter == nil {
 		x.txOnStandby.answered = x.txOnStandby.answered || x.answeringStandbyTx()
 	}
 	return true
@@ -107,8 +107,9 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		ends = e.kind == pgwire.Describe
 		return ends, ends && e.st != nil && x.handleDescription(slot, e, body)
 	case pgwire.CommandComplete:
+		x.noteCompleted(slot, e)
 		tag := pgwire.CommandTag(body)
-		if slot == Standby && !e.hidden && x.answeringStandbyTx() && (bytes.HasPrefix(tag, []byte("SELECT")) || bytes.HasPrefix(tag, []byte("COPY"))) {
+		if slot == Standby && !e.hidden && e.setter == nil && x.answeringStandbyTx() && (bytes.HasPrefix(tag, []byte("SELECT")) || bytes.HasPrefix(tag, []byte("COPY"))) {
 			x.txOnStandby.answered = true
 		}
 		if !e.hidden {
@@ -116,6 +117,7 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		}
 		return e.kind == pgwire.Execute, false
 	case pgwire.PortalSuspended:
+		x.noteCompleted(slot, e)
 		x.txOnStandby.suspended = x.txOnStandby.suspended || slot == Standby && x.txOnStandby.open
 		// Record the settings changed by set_config now. The portal has returned its row, so the call has run
 		// even though no CommandComplete has arrived.
@@ -124,6 +126,7 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		}
 		return e.kind == pgwire.Execute, false
 	case pgwire.EmptyQueryResponse:
+		x.noteCompleted(slot, e)
 		return e.kind == pgwire.Execute, false
 	case pgwire.CopyInResponse, pgwire.CopyBothResponse:
 		if s.beginCopyIn(); s.unsynced {
@@ -131,6 +134,13 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		}
 	}
 	return false, false
+}
+
+// noteCompleted counts a statement that the server in slot has run without an error. e is its pending response.
+func (x *exchange) noteCompleted(slot Slot, e *pendingResponse) {
+	if slot == Standby && !e.hidden {
+		x.replay.completed++
+	}
 }
 
 // beginCopyIn puts the connection in COPY FROM STDIN mode. The server ignores Sync and Flush until CopyDone
@@ -271,8 +281,11 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 		x.replay.primaryAnswered(x.server[Primary].clientPending == 0 && !(x.input.batch.open && x.input.batch.state == batchOnPrimary))
 	}
 	if slot == Standby {
-		if x.txOnStandby.mayWrite {
+		if x.txOnStandby.failed = tx == pgwire.TxFailed; x.txOnStandby.mayWrite {
 			x.endBalancedBatch(tx)
+		}
+		if tx == pgwire.TxFailed {
+			x.replay.voidFailed()
 		}
 		x.replay.batchAnswered()
 		if tx == pgwire.TxIdle {
@@ -281,8 +294,8 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 		} else if !x.txOnStandby.open {
 			x.replay.trim()
 		}
-		if x.txOnStandby.answered {
-			x.replay.forgetReads()
+		if x.txOnStandby.answered || tx == pgwire.TxFailed {
+			x.replay.forget(x.txOnStandby.answered)
 		}
 	}
 	x.env.Answered(slot)
@@ -352,7 +365,8 @@ func (x *exchange) skipToSync(slot Slot) {
 // the standby, and the primary's unsolicited reports. Reports caused by internal queries are hidden, unless
 // they reveal a changed server default. e is the oldest pending response, or nil.
 func (x *exchange) handleParameterStatus(slot Slot, e *pendingResponse, body []byte) bool {
-	internal := e != nil && e.hidden
+	// An error in a statement that the core prepares again aborts the client's transaction, which undoes its settings.
+	internal := e != nil && e.hidden && !(e.awaited && e.failed && !x.replay.pending)
 	forward := !internal && (slot == Primary || e != nil && x.txOnStandby.sets && x.answeringStandbyTx())
 	name, value, ok := pgwire.ReadParameterStatus(body)
 	if !ok {

@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
 )
 
@@ -31,6 +32,8 @@ type router struct {
 	draining bool
 	// finishing is true if the session may continue on the draining primary to release its locks and cursors.
 	finishing bool
+	// txSets is true if the work that cause explains has run a setter.
+	txSets bool
 
 	wantedStandby string // standby chosen for the requested connection
 }
@@ -56,7 +59,12 @@ func (pl *router) addToBatch(m *message) {
 	}
 	b.kind = max(b.kind, kind)
 	b.needsData = b.needsData || accessesData(m)
-	b.fitsStandbyTx = b.fitsStandbyTx && (kind != batchWrites || pl.settings.allowedInStandbyTx(m))
+	b.hasSetter = b.hasSetter || m.setter != nil
+	b.fitsStandbyTx = b.fitsStandbyTx && (kind != batchWrites || m.setter != nil || pl.settings.allowedInStandbyTx(m))
+	if m.verdict != nil && m.verdict.SetsIndirectly && pl.exchange.namesTenant() {
+		// A hint or read_functions has made the statement a read, so a move would return to the tenant of the last setter.
+		b.fitsStandbyTx, b.setterRefused = false, routing.SetConfig
+	}
 	switch m.typ {
 	case pgwire.Query, pgwire.Bind, pgwire.Execute, pgwire.FunctionCall:
 		b.execute = true
@@ -76,7 +84,8 @@ func (pl *router) addToBatch(m *message) {
 	if m.received < m.n || pl.input.queuedLen >= maxQueued && !m.endsBatch() {
 		b.kind, b.needsData, b.large = batchWrites, true, true
 	}
-	if b.kind == batchWrites && b.needsData && !pl.exchange.inStandbyTx() || b.large || m.endsBatch() || m.typ == pgwire.Flush {
+	opensTx := b.setterFits() && pl.exchange.hasUnopenedTx()
+	if b.kind == batchWrites && b.needsData && !pl.exchange.inStandbyTx() && !opensTx || b.large || m.endsBatch() || m.typ == pgwire.Flush {
 		b.state = max(b.state, batchRoutable)
 	}
 }

@@ -50,7 +50,7 @@ func (pl *router) noteRoute(slot Slot) {
 	switch {
 	case slot == Standby:
 		// This applies if the work leaves the standby without being routed again.
-		pl.cause = primaryCause{reason: routing.StandbyError}
+		pl.cause, pl.txSets = primaryCause{reason: routing.StandbyError}, b.hasSetter || pl.exchange.standbyTx().sets
 	case p.attached() && p.tx != pgwire.TxIdle, pl.exchange.busy() == Primary, pl.exchange.txMoving():
 	default:
 		pl.noteCause()
@@ -68,7 +68,7 @@ func (pl *router) whyRouted(slot Slot) string {
 		return "a comment hint in the statement requests the primary"
 	case pl.cause.reason == routing.Transaction, pl.cause.reason == routing.TransactionMode && pl.cause.by != b.notRead:
 		// The transaction had chosen the primary before this batch.
-	case b.notRead != nil && b.notRead.Why != "":
+	case b.notRead != nil && b.notRead.Why != "" && !(b.setterFits() && pl.exchange.txMoving()):
 		return b.notRead.Why
 	}
 	return pl.cause.reason.Meaning()
@@ -77,12 +77,16 @@ func (pl *router) whyRouted(slot Slot) string {
 // noteCause records why the queued messages start work on the primary, or move their transaction there.
 func (pl *router) noteCause() {
 	b := &pl.input.batch
-	pl.cause = primaryCause{}
+	pl.cause, pl.txSets = primaryCause{}, pl.exchange.standbyTx().sets
 	switch c := &pl.cause; {
 	case b.hint == lb.ToPrimary:
 		c.reason = routing.Configured
 	case pl.settings.pinned(pinReads):
 		c.reason = routing.SessionState
+	case b.setterRefused != routing.None:
+		c.reason, c.by = b.setterRefused, b.notRead
+	case b.setterFits() && pl.exchange.inStandbyTx():
+		c.reason = pl.whyNoStandby()
 	case b.notRead != nil && pl.exchange.inStandbyTx():
 		c.reason, c.by = b.notRead.Reason, b.notRead
 		if c.reason <= routing.Standby {
@@ -135,7 +139,7 @@ func (pl *router) countReads(prepared bool) {
 			continue
 		}
 		own := v.Reason
-		if v.Effects == lb.EffectExecute && pl.exchange.executesRead(v) {
+		if v.Effects == lb.EffectExecute && pl.exchange.executesRead(v) || v.Conditions != nil && pl.txSets {
 			own = routing.Standby
 		}
 		route, example := routing.Standby, v
@@ -145,7 +149,7 @@ func (pl *router) countReads(prepared bool) {
 			route, example = cmp.Or(pl.cause.reason, routing.Batch), cmp.Or(pl.cause.by, v)
 		default:
 			route = own
-			pl.noteNotRead(v)
+			pl.noteNotRead(m, v)
 		}
 		if own != routing.None {
 			counter.CountRead(v, example, route, pl.preparation(m, v, prepared))
@@ -159,10 +163,12 @@ func (x *exchange) executesRead(v *lb.Verdict) bool {
 	return v.Inner && st != nil && st.verdict != nil && (st.verdict.Read || st.verdict.Inner)
 }
 
-// noteNotRead updates the cause for the reads that follow a statement on the primary.
-func (pl *router) noteNotRead(v *lb.Verdict) {
+// noteNotRead updates the cause for the reads that follow m on the primary. v is the verdict on its statement.
+func (pl *router) noteNotRead(m *message, v *lb.Verdict) {
 	b := &pl.input.batch
 	switch {
+	case m.setter != nil && b.setterRefused != routing.SetConfig:
+		pl.txSets = true
 	case v.Effects&lb.EffectSetConfig != 0, v.Effects&(lb.EffectSetLocal|lb.EffectCustom) == lb.EffectSetLocal|lb.EffectCustom:
 		pl.cause = primaryCause{routing.SetConfig, v}
 	case v.Effects&lb.EffectBegin != 0:
@@ -197,7 +203,7 @@ func (pl *router) preparation(m *message, v *lb.Verdict, prepared bool) routing.
 		return routing.ByProxy
 	case m.typ == pgwire.Bind && m.name != "", v.Effects == lb.EffectExecute:
 		return routing.ByClient
-	case pl.exchange.outsideServerTx():
+	case pl.exchange.outsideServerTx(), pl.exchange.atRestWithTenant():
 	case pl.cause.reason != routing.Transaction || !isIndependentRead(v):
 		return routing.InTransaction
 	case m.typ == pgwire.Query:
@@ -208,7 +214,7 @@ func (pl *router) preparation(m *message, v *lb.Verdict, prepared bool) routing.
 	switch {
 	case v.Unknown:
 		return routing.SchemaUnknown
-	case pl.settings.pinned(pinReads):
+	case pl.settings.pinned(pinReads), pl.input.batch.lacksParameter:
 		return routing.Ineligible
 	case m.typ == pgwire.Query && isPlainRead(v):
 		return routing.SimpleQuery

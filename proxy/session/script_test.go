@@ -116,6 +116,7 @@ func newPlay(t testing.TB) *play {
 		{Name: "asks_replica", Volatile: true},
 		{Name: "sets_zone", Volatile: true},
 		{Name: "newer"},
+		{Name: "current_setting"},
 	}})
 	return &play{core: New(env), env: env}
 }
@@ -383,6 +384,7 @@ type fakeEnv struct {
 	written    uint64
 	elsewhere  uint64 // round of the last write to tables that no statement reads
 	altered    uint64 // round of the last schema change
+	roles      uint64 // SchemaRound
 	bound      *lb.Verdict
 	isolation  string // default_transaction_isolation of the role
 	clockOff   bool
@@ -464,6 +466,8 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 		e.elsewhere = number()
 	case "altered": // a schema change by another session
 		e.altered = number()
+	case "roles":
+		e.roles = number()
 	case "timeline":
 		s.Timeline = uint32(number())
 	default:
@@ -533,6 +537,17 @@ func (e *fakeEnv) HasWaiters(Slot) bool { return e.awaited }
 func (e *fakeEnv) SetConfig(sql []byte) ([]lb.ConfigChange, bool) {
 	return lb.SetConfig(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
 }
+
+func (*fakeEnv) Assignments(sql []byte) []lb.Assignment {
+	return lb.Assignments(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
+}
+
+func (*fakeEnv) SettingsRead(sql []byte) ([]lb.SettingRead, bool) {
+	return lb.SettingsRead(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
+}
+
+func (e *fakeEnv) SchemaRound() uint64              { return e.roles }
+func (*fakeEnv) EmptyByDefault(string, string) bool { return false }
 
 func (e *fakeEnv) CheckReadOnly(sql []byte) ReadOnlyCheck {
 	switch {

@@ -117,7 +117,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 			s.setVersion(m.name, 0)
 		}
 	case pgwire.Execute:
-		e.verdict, e.st = m.verdict, m.st
+		e.verdict, e.st, e.setter = m.verdict, m.st, m.setter
 		x.preparer(slot).ensureNamed(m)
 		x.settings.predictTextPins(s, m.verdict, m.st, m.st.sqlText())
 		s.noteStatement(m.verdict)
@@ -165,7 +165,7 @@ func (s *server) putMessage(text []byte, cut int, b []byte, at int) {
 func (x *exchange) prepareQuery(slot Slot, m *message, e *pendingResponse, b []byte) {
 	s := x.server[slot]
 	v := m.verdict
-	e.verdict = v
+	e.verdict, e.setter = v, m.setter
 	if needsText(v) {
 		sql, _, _ := pgwire.CString(b[pgwire.HeaderLen:])
 		e.text = bytes.Clone(sql)

@@ -148,6 +148,7 @@ type pendingResponse struct {
 
 	verdict *lb.Verdict // classification of the statement that a Query or Execute runs
 	st      *statement  // statement of a Parse, Bind, Execute or Describe
+	setter  *setter     // set if the Query or Execute runs a setter
 	// auto is set for the messages of a plain read whose failure may cause a second try. The read uses this
 	// statement in place of the unnamed one.
 	auto *autoStatement
@@ -193,7 +194,7 @@ const (
 	purposeState                           // fetch the session's pins and settings
 	purposeFailTx                          // abort the open transaction
 	purposeIsolation                       // check that a transaction that moved from a standby is READ COMMITTED
-	purposeResume                          // repeat a statement that began or built a transaction that may write
+	purposeResume                          // repeat a statement that began or built a transaction
 	purposeRollback                        // roll back a transaction that is leaving the standby
 	purposeWarnings                        // lower client_min_messages for the session
 	purposeLocalWarnings                   // lower client_min_messages for the open transaction

@@ -97,9 +97,10 @@ func (own *settings) ensureRare() {
 
 // setting is one statement that changes settings or LISTEN channels.
 type setting struct {
-	kind  lb.Effect // EffectSet, EffectResetAll, EffectDiscardAll, EffectListen, or EffectUnpin for UNLISTEN
-	names []string  // lowercase setting names for EffectSet; the channel for LISTEN and UNLISTEN
-	sql   string
+	kind      lb.Effect // EffectSet, EffectResetAll, EffectDiscardAll, EffectListen, or EffectUnpin for UNLISTEN
+	names     []string  // lowercase setting names for EffectSet; the channel for LISTEN and UNLISTEN
+	sql       string
+	toDefault bool // the statement restores a default, which may differ between servers
 }
 
 // settingSQL returns the text under which a SET is recorded. It omits comments, so that they do not make equal
@@ -209,6 +210,16 @@ func (own *settings) addLoginSettings() {
 
 func (own *settings) has(name string) bool {
 	return slices.ContainsFunc(own.entries, func(e setting) bool { return e.sets(name) })
+}
+
+// hasValue reports whether the session has given the named setting a value that applies on every connection.
+func (own *settings) hasValue(name string) bool {
+	for i := len(own.entries) - 1; i >= 0; i-- {
+		if e := &own.entries[i]; e.sets(name) {
+			return !e.toDefault
+		}
+	}
+	return false
 }
 
 // hasStartupAppName reports whether the session's application_name is still the one from the client's startup
@@ -540,7 +551,7 @@ func (own *settings) noteSet(s *server, names []string, sql string, toDefault bo
 			sql = text
 		}
 	}
-	e := setting{kind: lb.EffectSet, names: names, sql: sql}
+	e := setting{kind: lb.EffectSet, names: names, sql: sql, toDefault: toDefault}
 	if own.changesTxDefaults(e) {
 		own.pins |= pinIsolation
 	}

@@ -2,6 +2,7 @@ package session
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"github.com/jackc/pgerrcode"
 
@@ -24,20 +25,19 @@ type standbyTransaction struct {
 	// clocked is true if the TxClock has started with the timer of transaction_timeout (tx_timeout.go).
 	clocked bool
 
+	failed   bool // the client knows that the transaction has failed
 	deferred bool // the client's BEGIN has been answered, but no server has the transaction
 	parked   bool // the transaction has been parked at least once (park.go)
 	hasState bool // it was parked with savepoints or settings, or opened after an error; only a move restores these
 
 	// The remaining fields describe a transaction that may write (until_write.go).
 	mayWrite bool
-	failed   bool // the client knows that the transaction has failed
 	// readOnStandby is true if a standby has run one of its reads while it was unopened.
 	readOnStandby bool
 }
 
 // note updates the transaction's state for a message that was sent to the standby.
 func (r *standbyTransaction) note(m *message) {
-	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll
 	v := m.verdict
 	if m.beginsStandbyTx() {
 		r.open, r.snapshot, r.mayWrite = true, v.Effects&lb.EffectIsolation != 0, m.beginsBalanced
@@ -47,7 +47,7 @@ func (r *standbyTransaction) note(m *message) {
 		if r.first == nil && v.Read {
 			r.first = v
 		}
-		r.sets = r.sets || v.Effects&sets != 0
+		r.sets = r.sets || v.Effects&settingEffects != 0
 	}
 	switch m.typ {
 	case pgwire.Bind:
@@ -81,7 +81,7 @@ func (x *exchange) answeringStandbyTx() bool {
 //
 //  1. The transaction moves to the primary if a statement is not a read, or needs writes by other sessions
 //     that the standby has not replayed. The statements that built the transaction's state (BEGIN, SET LOCAL,
-//     savepoints) are repeated there. The client does not notice the move.
+//     setters, savepoints) are repeated there. The client does not notice the move.
 //  2. After the transaction has returned a query result, it can move only if it is READ COMMITTED and has no
 //     portal with rows left to fetch. Otherwise the statement fails with SQLSTATE 40001. For a limited time,
 //     transactions with the same first query then start on the primary, so that a retry succeeds.
@@ -98,7 +98,7 @@ func (pl *router) fitsStandbyTx() bool {
 	switch r := pl.exchange.standbyTx(); {
 	case r.mayWrite:
 		return b.fitsStandbyTx && !pl.tooLarge() && (r.failed || !pl.primaryOnlyTx() && pl.hasOthersWrites(s.backend))
-	case s.tx == pgwire.TxFailed:
+	case s.tx == pgwire.TxFailed && (b.fitsStandbyTx || !pl.resumesFailedTx()):
 		return true
 	case pl.tooLarge() || !b.fitsStandbyTx && !(pl.exchange.standbyTx().answered && pl.settings.onlySetsOrShows(pl.input.queued)):
 		return false
@@ -110,6 +110,16 @@ func (pl *router) fitsStandbyTx() bool {
 		return pl.hasOthersWrites(s.backend) || pl.settings.pinned(pinIsolation) && !pl.env.ReadsAllWrites()
 	}
 	return !pl.primaryOnlyTx() && pl.hasOthersWrites(s.backend)
+}
+
+// resumesFailedTx reports whether the queued messages may leave the failed state of their transaction, so that the server
+// would run their other statements. It ignores the end of a transaction that cannot move.
+func (pl *router) resumesFailedTx() bool {
+	leaves := lb.EffectSavepoint
+	if pl.exchange.movable() && !pl.exchange.standbyTx().usesTime {
+		leaves |= lb.EffectEnd
+	}
+	return slices.ContainsFunc(pl.input.queued, func(m message) bool { return m.runs() && m.verdict != nil && m.verdict.Effects&leaves != 0 })
 }
 
 // primaryOnlyTx reports whether the queued messages start a transaction that must avoid standbys.
@@ -151,17 +161,7 @@ func (x *exchange) startMayMove() bool {
 // bindsRelativeTime reports whether a parameter in the body of a Bind message may be a time such as 'now'. Binary
 // parameters count too, because a statement can cast text to a time.
 func bindsRelativeTime(body []byte) bool {
-	_, body, _ = pgwire.CString(body) // portal
-	_, body, _ = pgwire.CString(body) // statement
-	if len(body) < 2 {
-		return false
-	}
-	// Skip the format codes and the number of parameters.
-	values := 2 + 2*int(binary.BigEndian.Uint16(body)) + 2
-	if len(body) < values {
-		return false
-	}
-	for n, rest := binary.BigEndian.Uint16(body[values-2:]), body[values:]; n > 0 && len(rest) >= 4; n-- {
+	for n, rest := bindParameters(body); n > 0 && len(rest) >= 4; n-- {
 		size := min(max(int(int32(binary.BigEndian.Uint32(rest))), 0), len(rest)-4) // NULL has the size -1
 		if lb.MayBeRelativeTime(rest[4 : 4+size]) {
 			return true
@@ -169,6 +169,21 @@ func bindsRelativeTime(body []byte) bool {
 		rest = rest[4+size:]
 	}
 	return false
+}
+
+// bindParameters returns the number of parameters in the body of a Bind message, and the bytes that begin with the first.
+func bindParameters(body []byte) (n int, rest []byte) {
+	_, body, _ = pgwire.CString(body) // portal
+	_, body, _ = pgwire.CString(body) // statement
+	if len(body) < 2 {
+		return 0, nil
+	}
+	// Skip the format codes and the number of parameters.
+	values := 2 + 2*int(binary.BigEndian.Uint16(body)) + 2
+	if len(body) < values {
+		return 0, nil
+	}
+	return int(binary.BigEndian.Uint16(body[values-2:])), body[values:]
 }
 
 // hasRetimed reports whether the open transaction moved from a standby to the primary after using its start

@@ -3,6 +3,8 @@ package session
 import (
 	"slices"
 
+	"github.com/jackc/pgerrcode"
+
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
 )
@@ -28,7 +30,8 @@ type statement struct {
 	shared *sharedStatement
 	// result is the hash of the statement's result columns, or 0 if they are unknown. See resultOf.
 	result uint64
-	config *configCalls // cached list of the settings that the statement's set_config calls change
+	config *configCalls    // cached list of the settings that the statement's set_config calls change
+	inText *settingsInText // nil until it is needed
 	// retainedBytes and unretained record what this statement has added to the session's totals of the same
 	// names (in type statements), so that the same amounts can be subtracted when it is removed.
 	retainedBytes int
@@ -385,6 +388,7 @@ func (n *statements) adoptDescription(s *server, e *pendingResponse, d descripti
 func (n *statements) statementFailed(s *server, e *pendingResponse, before bool, body []byte) {
 	switch st := e.st; {
 	case st == nil:
+	case string(pgwire.ErrorField(body, 'C')) == pgerrcode.InFailedSQLTransaction: // the error is not the statement's own
 	case e.reason == describeFirst && before: // the client's next use of the statement receives this error
 		n.rejections = append(n.rejections, rejection{st: st, raw: pgwire.AppendMessage(nil, pgwire.ErrorResponse, terminateError(body))})
 	case st.shared != nil && isChangedResult(body):

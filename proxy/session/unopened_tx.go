@@ -125,6 +125,7 @@ func (x *exchange) beginUnopened(m *message, base []byte, whole bool, rest []mes
 		return false
 	}
 	u.state = unopenedIdle
+	x.startTxClock()
 	return true
 }
 
@@ -262,7 +263,7 @@ func (x *exchange) openTx() {
 	x.replay.insertAnswered(begin, raw)
 	x.replay.slot = Standby
 	x.txOnStandby.note(&begin)
-	x.startTxTimer()
+	x.txOnStandby.clocked = true
 	for _, savepoint := range u.savepoints {
 		x.settings.trackTxCommand(savepoint.verdict, []byte("SAVEPOINT"))
 	}

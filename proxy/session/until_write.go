@@ -151,8 +151,8 @@ func (s *server) markResuming(skip int) {
 	}
 }
 
-// resumeOnPrimary completes the move of a transaction that may write, after the primary has been sent the statements
-// that built its state. skip is the number of responses that were pending before them.
+// resumeOnPrimary completes the move of a transaction that may write, has failed or has changed a setting, after the primary has been
+// sent the statements that built its state. skip is the number of responses that were pending before them.
 func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int) {
 	p := x.server[Primary]
 	p.markResuming(skip)
@@ -164,7 +164,7 @@ func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int) {
 		x.failTransaction(Primary)
 	}
 	// The replay buffer does not hold these two queries, so it could not repeat the move on another connection.
-	x.replay.incomplete = x.replay.incomplete || r.answered
+	x.replay.incomplete = x.replay.incomplete || r.answered || r.failed
 	if r.mayWrite && (!r.deferred || r.parked || r.readOnStandby) {
 		x.noteLeftStandby(true)
 	}
@@ -179,19 +179,10 @@ func (c *Core) abandonResume() {
 // endBalancedBatch is called when the standby has completed a batch of a transaction that may write. tx is the
 // transaction status after the batch.
 func (x *exchange) endBalancedBatch(tx byte) {
-	r, l := &x.txOnStandby, &x.replay
-	r.failed = tx == pgwire.TxFailed
+	r := &x.txOnStandby
 	r.answered = r.answered || r.failed
-	switch {
-	case tx == pgwire.TxIdle:
+	if tx == pgwire.TxIdle {
 		x.noteLeftStandby(false)
-	case r.failed:
-		end := l.done + slices.IndexFunc(l.messages[l.done:], func(m message) bool { return m.endsBatch() })
-		if failed := l.messages[l.done : end+1]; !slices.ContainsFunc(failed, func(m message) bool { return m.beginsBalanced }) {
-			for i := range failed {
-				failed[i].void = true
-			}
-		}
 	}
 }
 

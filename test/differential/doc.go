@@ -10,6 +10,9 @@
 // repeats a script, and -random 1h runs for an hour. TestScripts replays the failures that were found this
 // way. The tuned modes switch on pool.prepare and balance.transactions: until_write.
 //
+// TestTenants runs random transactions with setters, reads, savepoints, errors and writes for fifty concurrent clients,
+// while standbys are killed. Its direct sessions use a copy of the database. -seed and -random apply to it too.
+//
 // TestReadOnlyEscapes and TestReadOnlyRandom use the read-only port, served first by a standby and then by
 // the primary. They compare its responses with those of a standby, and check that nothing was written on the
 // primary.

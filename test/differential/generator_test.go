@@ -15,12 +15,13 @@ const (
 	once                 // the extended protocol with the unnamed statement
 	prepares             // Parse and Describe of a named statement
 	executes             // Bind and Execute of a named statement
+	batches              // the statements between semicolons as one batch of the extended protocol
 	leaves               // the client disconnects, and reconnects at its next step
 	migrates             // DDL on a direct connection
 	restarts             // restart of the primary while no statement is running
 )
 
-var verbs = [...]string{"", " in the extended protocol", " prepare", " execute", " leaves", "directly", "the primary restarts"}
+var verbs = [...]string{"", " in the extended protocol", " prepare", " execute", " in one batch", " leaves", "directly", "the primary restarts"}
 
 // A step is one action in a script.
 type step struct {

@@ -64,8 +64,15 @@ func (c *cast) play(ctx context.Context, s step) reply {
 	case simple:
 		got = query(ctx, a.conn, s.sql)
 	case once:
-		r := a.conn.ExecParams(ctx, s.sql, nil, nil, nil, nil).Read()
+		values, _ := encode(nil, s.args)
+		r := a.conn.ExecParams(ctx, s.sql, values, nil, nil, nil).Read()
 		got = answerOf([]*pgconn.Result{r}, r.Err)
+	case batches:
+		var b pgconn.Batch
+		for sql := range strings.SplitSeq(s.sql, "; ") {
+			b.ExecParams(sql, nil, nil, nil, nil)
+		}
+		got = answerOf(a.conn.ExecBatch(ctx, &b).ReadAll())
 	case prepares:
 		d, err := a.conn.Prepare(ctx, s.name, s.sql, nil)
 		got = answerOf(nil, err)
@@ -137,6 +144,9 @@ func encode(types []uint32, args []string) (values [][]byte, formats []int16) {
 			}
 		default:
 			format = 0
+		}
+		if arg == null {
+			value = nil
 		}
 		values, formats = append(values, value), append(formats, format)
 	}

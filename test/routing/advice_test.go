@@ -41,6 +41,8 @@ const (
 		CREATE FUNCTION unlisted() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'`
 
 	aRead      = "TABLE fixed"
+	setTenant  = "SELECT set_config('app.tenant', '1', true)"
+	tenantRead = "SELECT * FROM tasks WHERE tenant <> $1"
 	eventual   = "consistency: eventual, transactions: primary"
 	untilWrite = "consistency: eventual, transactions: until_write"
 	ownWrites  = "transactions: primary, max_lag: 1h"
@@ -120,9 +122,14 @@ var routeRemedies = []remedy{
 	},
 	{routing.ServerSpecific, "/* pgproxy: standby */", scene{script: "TABLE pg_am"}, scene{script: "/* pgproxy: standby */ TABLE pg_am"}},
 	{
-		routing.ServerSpecific, "/* pgproxy: standby */",
+		routing.ServerSpecific, "set a custom setting before the read",
+		scene{script: "RESET app.tenant; TABLE tasks"},
 		scene{script: "SET app.tenant = 1; TABLE tasks"},
-		scene{script: "SET app.tenant = 1; /* pgproxy: standby */ TABLE tasks"},
+	},
+	{
+		routing.ServerSpecific, "nullif(current_setting(name, true), '')",
+		scene{script: "SELECT current_setting('app.user_id', true)"},
+		scene{script: "SELECT nullif(current_setting('app.user_id', true), '')"},
 	},
 	{routing.ServerSpecific, "SET LOGGED", scene{script: "TABLE unlogged"}, scene{script: "TABLE unlogged", before: alter("ALTER TABLE unlogged SET LOGGED")}},
 	{
@@ -159,8 +166,23 @@ var routeRemedies = []remedy{
 	},
 	{
 		routing.SetConfig, "use SET LOCAL instead",
-		scene{script: "BEGIN READ ONLY; SELECT set_config('work_mem', '999', true); " + aRead},
-		scene{script: "BEGIN READ ONLY; SET LOCAL work_mem = 999; " + aRead},
+		scene{script: "BEGIN READ ONLY; SELECT set_config('jit', 'off', true); " + aRead},
+		scene{script: "BEGIN READ ONLY; SET LOCAL jit = off; " + aRead},
+	},
+	{
+		routing.SetConfig, "at READ COMMITTED",
+		scene{script: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; " + setTenant + "; TABLE tasks"},
+		scene{script: "BEGIN READ ONLY; " + setTenant + "; TABLE tasks"},
+	},
+	{
+		routing.SetConfig, "alone",
+		scene{balance: untilWrite, script: "BEGIN;" + setTenant + "; TABLE tasks"},
+		scene{balance: untilWrite, script: "BEGIN; " + setTenant + "; TABLE tasks"},
+	},
+	{
+		routing.SetConfig, "constants or parameters that are not NULL",
+		scene{balance: untilWrite, script: "BEGIN; SELECT set_config('app.tenant', NULL, true); TABLE tasks"},
+		scene{balance: untilWrite, script: "BEGIN; SELECT set_config('app.tenant', '', true); TABLE tasks"},
 	},
 }
 
@@ -190,6 +212,21 @@ var preparationRemedies = []remedy{
 		routing.InTransaction, "read before the first write",
 		scene{balance: untilWrite, pool: constants, script: "BEGIN; DELETE FROM n; " + aRead},
 		scene{balance: untilWrite, pool: constants, script: "BEGIN; " + aRead},
+	},
+	{
+		routing.InTransaction, "change of a built-in setting",
+		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; SET LOCAL work_mem = 999; " + tenantRead, parameter: "2"},
+		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; " + tenantRead, parameter: "2"},
+	},
+	{
+		routing.InTransaction, "must run on a standby",
+		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; " + tenantRead, parameter: "2", weights: [3]int{1, 0, 0}},
+		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; " + tenantRead, parameter: "2"},
+	},
+	{
+		routing.Ineligible, "needs a parameter",
+		scene{pool: parameters, way: extended, script: "SET app.tenant = 1; TABLE tasks"},
+		scene{pool: parameters, script: "SET app.tenant = 1; " + tenantRead, parameter: "2"},
 	},
 	{
 		routing.Ineligible, "let the driver prepare",

@@ -27,8 +27,10 @@ var (
 		"BEGIN; TABLE fixed -> transaction; UPDATE n SET v = 0; TABLE fixed -> after_write; COMMIT; BEGIN; TABLE fixed -> transaction; COMMIT",
 		"BEGIN READ WRITE; TABLE fixed -> transaction_mode; COMMIT; BEGIN READ ONLY; TABLE fixed -> standby; COMMIT",
 		"BEGIN; DECLARE c CURSOR FOR TABLE fixed -> batch; FETCH c; COMMIT",
-		"BEGIN READ ONLY; SELECT set_config('app.tenant', '1', true); TABLE fixed -> set_config; COMMIT; TABLE fixed -> standby",
-		"BEGIN; SET LOCAL app.tenant = 1; SELECT current_setting('app.tenant') -> set_config; UPDATE n SET v = 0; TABLE fixed -> set_config; " +
+		"BEGIN READ ONLY; SELECT set_config('app.tenant', '1', true); SELECT current_setting('app.tenant') -> standby; COMMIT",
+		"BEGIN; SET LOCAL app.tenant = 1; SELECT current_setting('app.tenant') -> transaction; UPDATE n SET v = 0; SELECT current_setting('app.tenant') -> after_write; COMMIT",
+		"BEGIN READ ONLY; SELECT set_config('app.tenant', lower('1'), true); TABLE fixed -> set_config; COMMIT; DISCARD ALL; TABLE fixed -> standby",
+		"BEGIN; SELECT set_config('jit', 'off', true); SELECT current_setting('jit') -> set_config; UPDATE n SET v = 0; TABLE fixed -> set_config; " +
 			"SELECT v FROM n FOR UPDATE -> lock; COMMIT; BEGIN; TABLE fixed -> transaction; COMMIT",
 		"SET default_transaction_isolation = serializable; TABLE fixed -> session_state",
 	}
@@ -38,10 +40,30 @@ var (
 		"BEGIN; TABLE fixed -> standby; SELECT now() -> clock; TABLE fixed -> clock; COMMIT",
 		"BEGIN; TABLE fixed -> standby; SELECT count(*) FROM pg_class -> server_specific; TABLE fixed -> server_specific; COMMIT",
 		"BEGIN; SHOW work_mem; TABLE fixed -> transaction_mode; COMMIT",
-		"BEGIN; TABLE fixed -> standby; SELECT set_config('app.tenant', '1', true); TABLE fixed -> set_config; COMMIT",
+		"BEGIN; TABLE fixed -> standby; SELECT set_config('app.tenant', '1', true); TABLE fixed -> standby; SELECT current_setting('app.other', true) -> server_specific; COMMIT",
+		"BEGIN; TABLE fixed -> standby; SELECT set_config('jit', 'off', true); TABLE fixed -> set_config; COMMIT",
 		"/* pgproxy: primary */ BEGIN; TABLE fixed -> configured; COMMIT",
 	}
 )
+
+// awaitSetters waits until pgproxy knows that each standby has the schema, so that a setter stays there.
+func (p counted) awaitSetters(t *testing.T) {
+	t.Helper()
+	inARow := 0
+	await.True(t, "setters run on the standbys", func() bool {
+		conn := connect(t, p.Proxy)
+		defer conn.Close(t.Context())
+		for _, sql := range []string{"BEGIN READ ONLY", setTenant, "COMMIT"} {
+			must(t, conn.Exec(t.Context(), sql).Close())
+		}
+		route, err := conn.Exec(t.Context(), "SHOW pgproxy_route").ReadAll()
+		must(t, err)
+		if inARow++; !strings.HasPrefix(string(route[0].Rows[0][0]), "standby") {
+			inARow = 0
+		}
+		return inARow == 4
+	})
+}
 
 // TestReasons checks the reasons under which pgproxy routing counts reads, and the hints that follow from them.
 func TestReasons(t *testing.T) {
@@ -54,6 +76,7 @@ func TestReasons(t *testing.T) {
 	}
 	t.Run("default", func(t *testing.T) {
 		p := start(t, "transactions: primary, consistency: eventual, primary_patterns: [matched]", "session", nil)
+		p.awaitSetters(t)
 		p.checkScripts(t, defaultReasons)
 		if out := p.command(t, "routing"); strings.Contains(out, "secret") || !strings.Contains(out, "select undeclared (?)") || !strings.Contains(out, "function undeclared") {
 			t.Errorf("pgproxy routing printed\n%s\nwant the call of undeclared without its constant and comment", out)
@@ -81,6 +104,7 @@ func TestReasons(t *testing.T) {
 	})
 	t.Run("until_write and pool.prepare", func(t *testing.T) {
 		p := start(t, "transactions: until_write, consistency: eventual", "transaction, prepare: [{database: app}]", nil)
+		p.awaitSetters(t)
 		p.checkScripts(t, untilWriteReasons)
 		conn := connect(t, p.Proxy)
 		await.True(t, "a read is prepared", func() bool {
@@ -149,7 +173,7 @@ func TestReasons(t *testing.T) {
 		conn := connect(t, p.Proxy)
 		p.check(t, conn, simple, "UPDATE n SET v = 1", "")
 		p.check(t, conn, simple, "TABLE n", "recent_write simple_query")
-		p.checkScripts(t, []string{"UPDATE n SET v = 1; BEGIN READ ONLY; SELECT set_config('app.tenant', '1', true); TABLE n -> set_config; COMMIT"})
+		p.checkScripts(t, []string{"UPDATE n SET v = 1; BEGIN READ ONLY; SELECT set_config('app.tenant', '1', true); TABLE n -> recent_write; COMMIT"})
 		for _, s := range f.Servers[1:] {
 			p.command(t, "detach", s.Name)
 		}

@@ -56,7 +56,7 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 		}
 		clearGuarantees(w)
 		return w
-	case (v.Read || v.Inner) && classifier.Denied(d.Name, &buf.Scratch, now):
+	case (v.Read || v.Inner || v.Conditions != nil) && classifier.Denied(d.Name, &buf.Scratch, now):
 		w := notRead(v, routing.StandbyError, "it recently failed on a standby")
 		// If this is an EXECUTE, the prepared statement that it runs must not count as a read either.
 		w.Inner = false
@@ -106,7 +106,10 @@ func clearGuarantees(v *lb.Verdict) {
 // notRead returns a copy of v that does not classify the statement as a read, for the given reason.
 func notRead(v *lb.Verdict, reason routing.Reason, why string) *lb.Verdict {
 	w := *v
-	w.Quiet = false
+	if v.Conditions != nil {
+		w = *v.Conditions.Met
+	}
+	w.Quiet, w.Conditions = false, nil
 	if w.Read {
 		w.Read, w.Why = false, why
 	}

@@ -50,6 +50,7 @@ type Deps struct {
 	Observations        func() map[string]cluster.Observation
 	ObservationsChanged func() <-chan struct{}
 	RequestProbe        func(backend string)
+	WatchSetting        func(name string)
 	StillRunning        func(ctx context.Context, backend string, began uint64) bool
 	Sampler             Sampler
 	Secret              []byte

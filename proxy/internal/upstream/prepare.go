@@ -13,6 +13,13 @@ func (d *Database) PrepareProof() (proof, round uint64, roles uint32) {
 	return known.Version, max(known.Round, round), roles
 }
 
+// SchemaRound returns the round of WAL position sampling that includes the catalog's last change, and the last statement
+// through this member that may have changed roles.
+func (d *Database) SchemaRound() uint64 {
+	_, round := d.cluster.writes.SharedWrites()
+	return max(d.Catalog.Current().Round, round)
+}
+
 // NameHash returns a checksum of the database's name.
 func (d *Database) NameHash() uint32 { return d.nameHash }
 

@@ -222,6 +222,7 @@ func (s *stack) newUpstream(deps stackDeps) (*proxy.Upstream, error) {
 		ClusterSecret:       deps.secret,
 		Observations:        s.monitor.Observations,
 		ObservationsChanged: s.monitor.Changed,
+		WatchSetting:        s.monitor.WatchSetting,
 		RequestProbe:        s.monitor.RequestProbe,
 		GoesOn:              s.serverStillRunning,
 		Sampler:             s.monitor.Sampler(),

@@ -1,0 +1,40 @@
+package proxy
+
+import (
+	"slices"
+
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+var _ session.Tenancy = (*sessionEnv)(nil)
+
+// Assignments implements session.Tenancy.
+func (e *sessionEnv) Assignments(sql []byte) []lb.Assignment { return lb.Assignments(sql, e.settings) }
+
+// SettingsRead implements session.Tenancy.
+func (e *sessionEnv) SettingsRead(sql []byte) ([]lb.SettingRead, bool) {
+	return lb.SettingsRead(sql, e.settings)
+}
+
+// SchemaRound implements session.Tenancy.
+func (e *sessionEnv) SchemaRound() uint64 {
+	if r := e.cluster.Routing.Load(); r == nil || r.Primary == upstream.PrimaryAbsent {
+		return 0 // no position can be sampled, and the standbys must keep serving reads
+	}
+	return e.database.SchemaRound()
+}
+
+// EmptyByDefault implements session.Tenancy. The health checks examine a setting from its first use on.
+func (e *sessionEnv) EmptyByDefault(name, standby string) bool {
+	observed := e.cluster.Observations()
+	empty := observed[e.cluster.State().Primary].Ready
+	for backend, o := range observed {
+		empty = empty && (!o.Ready && backend != standby || slices.Contains(o.EmptySettings, name))
+	}
+	if !empty && e.cluster.WatchSetting != nil {
+		e.cluster.WatchSetting(name)
+	}
+	return empty
+}
