@@ -120,8 +120,22 @@ func checkBackend(ctx context.Context, cfg *configs.Config, servers *backend.Con
 	if warnings, err = servers.MissingPrivileges(ctx, b.Address); err != nil {
 		warnings = append(warnings, fmt.Sprintf("%s: cannot check the monitor role: %s", b.Name, reasonOf(err)))
 	}
+	warnings = append(warnings, policyWarnings(b.Name, conn.ParameterStatus("server_version"))...)
 	warnings = append(warnings, probeWarnings(ctx, cfg, b.Name, probeConfig)...)
 	return append(warnings, servers.TryLogins(ctx, cluster.Backend{Name: b.Name, Address: b.Address}, clients.fixed, clients.ownRoles)...), found
+}
+
+// policyWarnings reports a server_version with CVE-2024-10976. In transaction mode, clients with different roles share
+// prepared statements, so the bug can show one client the rows of another.
+func policyWarnings(name, version string) []string {
+	var major, minor int
+	_, err := fmt.Sscanf(version, "%d.%d", &major, &minor)
+	fixed := map[int]int{13: 17, 14: 14, 15: 9, 16: 5, 17: 1}[major]
+	if err != nil || minor >= fixed {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s: in PostgreSQL %d.%d, a prepared statement can keep the row security policy of another role (CVE-2024-10976); update to %d.%d or later",
+		name, major, minor, major, fixed)}
 }
 
 // loginWarnings describes a failed login of the monitor role.
