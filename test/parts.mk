@@ -9,7 +9,7 @@ PARTS := $(shell sed -n 's/^part-\([a-z-]*\):.*/\1/p' test/parts.mk)
 
 # NAMED are the packages below test/ that have parts of their own.
 NAMED     = transparency differential drivers robustness simulation failover clients patroni migration packages storage \
-	applications extensions helm
+	applications extensions helm conversion
 TWO_HOSTS = TwoHosts|Takeover|PrimaryContinues|^TestFence
 
 deps-%:
@@ -91,7 +91,14 @@ part-procedures: build packages-deps pacemaker-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMonth|^TestFromPacemaker'
 
 part-major: build major-deps
-	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajor' -skip '^TestMajorInterrupted'
+	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajor' -skip '^TestMajorInterrupted|^TestMajorLayouts|^TestMajorByHand'
+
+part-major-layouts: build major-deps
+	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajorLayouts|^TestMajorByHand'
+
+part-conversion: major-deps deps-regress
+	scripts/regression-suite.sh bin/regression
+	PGPROXY_REGRESSION_SUITE=$(CURDIR)/bin/regression $(GOTEST) -timeout 30m ./test/conversion
 
 part-major-faults: build major-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajorInterrupted'

@@ -21,7 +21,7 @@ version and its extensions first. Run the command as root on each host that has 
 run "pgproxy upgrade VERSION" once. The running server is not affected.
 
 The new version gets the server's settings and access rules, with the changes of --set and --unset.
-If the old configuration changes before the upgrade, run the command again. It then replaces the
+If Debian's configuration changes before the upgrade, run the command again. It then replaces the
 new configuration.
 
 The new version must not write to the old WAL archive. Name another location with --set, or give
@@ -44,8 +44,9 @@ the command that makes your backup tool accept the new version with --before-arc
 	flags := prepare.Flags()
 	flags.StringArrayVar(&p.Set, "set", nil, "NAME=VALUE: give the new version another value of a setting; can be repeated")
 	flags.StringArrayVar(&p.Unset, "unset", nil, "omit a setting, for example one that the new version has removed; can be repeated")
-	flags.StringVar(&p.BeforeArchiving, "before-archiving", "", "shell command that must succeed on the new primary before it archives WAL; it runs as postgres")
+	flags.StringVar(&p.BeforeArchiving, "before-archiving", "", "shell command that must succeed on the new primary before it archives WAL; it runs as the server's user")
 	flags.StringVar(&p.DataDirectory, "data-directory", "", "data directory of the new version, on the file system of the old one")
+	flags.StringVar(&p.BinDirectory, "bin-directory", "", "directory of the new version's programs, if their path differs from the old one in more than the version")
 	p.AddFlags(flags)
 
 	var f setup.FinishUpgrade

@@ -37,6 +37,9 @@ type upgradeKeeper struct {
 // differ from those in the configuration.
 func (a *Agent) Paths() pgupgrade.Paths { return a.server.Paths() }
 
+// LogFile is like Paths for the key log_file.
+func (a *Agent) LogFile() string { return a.server.LogFile() }
+
 // path returns the path of one of the upgrade's records.
 func (k *upgradeKeeper) path(name string) string {
 	return filepath.Join(pgupgrade.Directory(k.a.deps.DataDir), name)
@@ -46,7 +49,7 @@ func (k *upgradeKeeper) path(name string) string {
 // load makes the agent use that version's paths, because pgproxy.yaml may still have the old ones.
 func (k *upgradeKeeper) load() error {
 	p, err := pgupgrade.ReadPlan(k.a.deps.DataDir)
-	k.a.server.UsePaths(p.Current(k.a.cfg.Paths()))
+	k.a.server.UsePaths(p.Current(k.a.cfg.Paths()), p.CurrentLog(k.a.cfg.Paths(), k.a.cfg.LogFile))
 	return err
 }
 
@@ -84,8 +87,9 @@ func (k *upgradeKeeper) host(version int, progress func(step string)) (*pgupgrad
 	if p == nil || version != 0 && (p.To != version || p.Switched) {
 		return nil, fmt.Errorf("the host is not prepared; run pgproxy upgrade prepare %d there", version)
 	}
+	startup, _ := k.a.server.Startup() // The agent reports this error when it starts the server.
 	return &pgupgrade.Host{
-		Plan: p, Dir: k.path(""), Live: live, Env: k.a.server.ProgramEnvironment(), Stop: local.StopPrivate, Progress: progress,
+		Plan: p, Dir: k.path(""), Live: live, Env: k.a.server.ProgramEnvironment(), Stop: local.StopPrivate, Progress: progress, Options: startup.Options,
 		CopyConfiguration: func(to string) error { return copyConfiguration(p.Old.Data, to) },
 	}, nil
 }
@@ -208,7 +212,10 @@ func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f 
 		return err
 	}
 	l.DataDirectory, l.ConfigFile, l.HBAFile, l.IdentFile = h.New.Data, h.New.Config, h.Rewrite(l.HBAFile), h.Rewrite(l.IdentFile)
-	l.Version, l.PrimaryOf = h.To*10000, 0
+	l.Version, l.PrimaryOf, l.WALDirectory = h.To*10000, 0, h.NewWAL()
+	if l.Startup != nil {
+		l.Startup = &local.Startup{Environment: h.RewriteAll(l.Startup.Environment), Options: h.RewriteAll(l.Startup.Options)}
+	}
 	if err := errors.Join(h.ConvertFiles(a.files.configurationCopy()), a.shared.Convert(h.CarryOver), a.server.SaveLayout(l)); err != nil {
 		return err
 	}
@@ -217,7 +224,7 @@ func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f 
 		return err
 	}
 	a.server.UseLayout(&l)
-	a.server.UsePaths(h.New)
+	a.server.UsePaths(h.New, h.Rewrite(a.server.LogFile()))
 	return nil
 }
 

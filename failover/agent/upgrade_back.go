@@ -78,7 +78,7 @@ func (k *upgradeKeeper) switchBack(ctx context.Context, t *task, h *pgupgrade.Ho
 		return err
 	}
 	a.server.UseLayout(l)
-	a.server.UsePaths(h.Old)
+	a.server.UsePaths(h.Old, h.Reversed().Rewrite(a.server.LogFile()))
 	return disk.Remove(k.path(oldLayoutRecord))
 }
 

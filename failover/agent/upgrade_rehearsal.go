@@ -101,13 +101,14 @@ func (k *upgradeKeeper) rehearse(ctx context.Context, h *pgupgrade.Host, loseSlo
 	if err != nil {
 		return r, err
 	}
-	if err := errors.Join(k.checkDirectories(h.Plan, facts.Bytes), facts.Refusal(h.Plan, k.circumstances(loseSlots))); err != nil {
+	if err := errors.Join(k.checkDirectories(h.Plan, facts), facts.Refusal(h.Plan, k.circumstances(loseSlots))); err != nil {
 		return r, err
 	}
 	if r.From, r.Bytes = h.From, facts.Bytes; facts.Primary {
 		r.Notes = facts.Notes(h.Plan)
 	}
-	r.Pause, err = h.Rehearse(ctx, facts)
+	forecast, err := h.Rehearse(ctx, facts)
+	r.Pause, r.Remaining = forecast.Pause, forecast.Remaining
 	return r, err
 }
 
@@ -115,22 +116,43 @@ func (k *upgradeKeeper) circumstances(loseSlots bool) pgupgrade.Circumstances {
 	return pgupgrade.Circumstances{LoseSlots: loseSlots, ManagesSync: k.a.synchronous.OwnsNames()}
 }
 
-// checkDirectories returns an error unless the data directory can be renamed, holds only the server's files, and has
-// room for a rebuild next to it. The primary needs that room for a rollback.
-func (k *upgradeKeeper) checkDirectories(p *pgupgrade.Plan, bytes uint64) error {
-	a, dir := k.a, p.Old.Data
-	mounted, err := disk.IsMountPoint(disk.MountTable, dir)
-	foreign, listErr := userFiles(dir)
-	foreign = slices.DeleteFunc(foreign, isLogDirectory)
-	switch wal := filepath.Join(dir, "pg_wal"); {
-	case err != nil || listErr != nil:
-		return errors.Join(err, listErr)
-	case a.cfg.StartCommand != "":
+// checkDirectories returns an error unless the server's directories can be renamed, hold only its files, and have room
+// for a rebuild next to them. The primary needs that room for a rollback.
+func (k *upgradeKeeper) checkDirectories(p *pgupgrade.Plan, f *pgupgrade.Facts) error {
+	dir := p.Old.Data
+	foreign, err := userFiles(dir)
+	foreign = slices.DeleteFunc(foreign, isLog)
+	switch {
+	case err != nil:
+		return err
+	case k.a.cfg.StartCommand != "":
 		return errors.New("the agent has a start_command" + pgupgrade.Manual)
-	case mounted || disk.Resolve(wal) != wal:
-		return fmt.Errorf("%s is a mount point, or it or its pg_wal is a symbolic link%s", dir, pgupgrade.Manual)
+	case disk.Resolve(dir) != dir:
+		return fmt.Errorf("the path %s has a symbolic link%s", dir, pgupgrade.Manual)
 	case len(foreign) > 0:
 		return fmt.Errorf("%s has files that do not belong to PostgreSQL: %s; move them elsewhere", dir, strings.Join(foreign, ", "))
 	}
-	return disk.CheckSpace(filepath.Dir(p.New.Data), "a second copy of the data", bytes+backupSpareBytes)
+	for _, link := range serverDirs(dir) {
+		if own := disk.Resolve(link); link == dir || own != link {
+			if err := disk.CheckSibling(own); err != nil {
+				return fmt.Errorf("%s cannot be replaced: %w; move it into a directory that belongs to the server's user%s", own, err, strings.Replace(pgupgrade.Manual, "; ", ", or ", 1))
+			}
+		}
+	}
+	need := map[string]uint64{p.New.Data: f.Bytes}
+	for location, bytes := range f.Tablespaces {
+		need[disk.Resolve(location)] = bytes
+		need[p.New.Data] -= min(bytes, need[p.New.Data])
+	}
+	byDevice := make(map[uint64]uint64)
+	for dir, bytes := range need {
+		device, err := disk.Device(filepath.Dir(dir))
+		if byDevice[device] += bytes; err == nil {
+			err = disk.CheckSpace(filepath.Dir(dir), "a second copy of the data", byDevice[device]+backupSpareBytes)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -75,12 +75,17 @@ func (a *Agent) checkUserFiles(dataDir string) error {
 		path := filepath.Join(dataDir, name)
 		info, err := os.Lstat(path)
 		movable := err == nil && (!info.IsDir() || unix.Access(path, unix.W_OK) == nil)
-		return room && movable || !room && (isLogDirectory(name) || name == "logfile" || logName.MatchString(name))
+		return room && movable || !room && isLog(name)
 	})
 	if len(names) == 0 {
 		return nil
 	}
 	return fmt.Errorf("%s in %s does not belong to PostgreSQL and cannot be moved aside for a rewind: move it out of the data directory", strings.Join(names, ", "), dataDir)
+}
+
+// isLog reports whether a top-level name in a data directory belongs to a server log.
+func isLog(name string) bool {
+	return isLogDirectory(name) || name == "logfile" || logName.MatchString(name)
 }
 
 // putAsideUserFiles moves the files that do not belong to PostgreSQL, such as dumps or logs, out of a data

@@ -2,7 +2,6 @@ package pgupgrade
 
 import (
 	"context"
-	"fmt"
 	"path/filepath"
 	"slices"
 )
@@ -43,20 +42,11 @@ func (p *Plan) CarryOver(name, value string) (string, bool) {
 // Abandon is like SetAside after the host has switched to the new version, whose server must be stopped. keepOld leaves
 // the old data directory in place, which must then share no directory with the new one. It can be repeated.
 func (h *Host) Abandon(ctx context.Context, id uint64, keepOld bool) error {
-	switch {
-	case !exists(h.New.Data):
-	case keepOld:
-		return move(h.New.Data, fmt.Sprint(h.New.Data, setAsideSuffix, id))
-	default:
-		if err := h.discard(ctx, h.work()); err != nil { // An earlier attempt may have left an empty cluster.
-			return err
-		}
-		if err := move(h.New.Data, h.work()); err != nil {
-			return err
-		}
-	}
-	if keepOld {
-		return nil
+	if err := setAside(h.New.Data, h.New.Data, id); err != nil || keepOld {
+		return err
 	}
 	return h.SetAside(ctx, id)
 }
+
+// Reversed returns the plan whose Rewrite undoes that of p.
+func (p *Plan) Reversed() *Plan { return &Plan{From: p.To, To: p.From, Old: p.New, New: p.Old} }

@@ -1,5 +1,5 @@
 // Package pgupgrade knows how PostgreSQL's pg_upgrade is used. It converts a server's configuration and data to a
-// new major version, and rehearses that on a copy of the schema.
+// new major version, and rehearses that on a copy of the schema. Package test/conversion tests it with real servers.
 //
 // It knows nothing about the cluster. The agent decides when to call it, and records the progress.
 //

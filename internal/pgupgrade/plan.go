@@ -18,11 +18,19 @@ import (
 )
 
 // Paths locate one version of a server. They are the keys data_directory, config_file and bin_directory of the agent.
-// As on Debian, the configuration file is outside the data directory.
 type Paths struct {
 	Data   string `json:"data"`
 	Config string `json:"config"`
 	Bin    string `json:"bin"`
+}
+
+// ConfigDirectory returns the directory of the configuration file. It returns "" if that is the data directory, as it is
+// everywhere except on Debian.
+func (p Paths) ConfigDirectory() string {
+	if dir := filepath.Dir(p.Config); dir != p.Data {
+		return dir
+	}
+	return ""
 }
 
 // A Plan describes the upgrade for which a host is prepared.
@@ -88,22 +96,51 @@ func (p *Plan) Current(configured Paths) Paths {
 	return configured
 }
 
+// CurrentLog is like Current for agent.log_file.
+func (p *Plan) CurrentLog(configured Paths, log string) string {
+	if p.Current(configured) != configured {
+		return p.Rewrite(log)
+	}
+	return log
+}
+
 // Rewrite replaces the old version's directories in a text with those of the new one. A second call changes nothing.
 func (p *Plan) Rewrite(text string) string {
-	oldConfig, newConfig := filepath.Dir(p.Old.Config), filepath.Dir(p.New.Config)
-	name := filepath.Base(oldConfig)
-	for _, r := range [][2]string{
-		{p.Old.Data, p.New.Data},
-		{oldConfig, newConfig},
-		{p.Old.Bin, p.New.Bin},
-		// Debian's values of external_pid_file and cluster_name
-		{fmt.Sprintf("/var/run/postgresql/%d-%s.pid", p.From, name), fmt.Sprintf("/var/run/postgresql/%d-%s.pid", p.To, name)},
-		{fmt.Sprintf("%d/%s", p.From, name), fmt.Sprintf("%d/%s", p.To, name)},
-	} {
-		whole := regexp.MustCompile(`(^|[^\w./+-])` + regexp.QuoteMeta(r[0]) + `($|[^\w.+-])`)
-		text = whole.ReplaceAllString(text, "${1}"+r[1]+"${2}")
+	text = replacePath(text, p.Old.Data, p.New.Data)
+	if isShared(p.Old.Bin) {
+		key := regexp.MustCompile(`(bin_directory:\s*["']?)` + p.Old.Bin + `($|[^\w./+-])`)
+		text = key.ReplaceAllString(text, "${1}"+p.New.Bin+"${2}")
+	} else if text = replacePath(text, p.Old.Bin, p.New.Bin); !isShared(p.New.Bin) {
+		text = replacePath(text, filepath.Join(p.Old.Bin, "../lib"), filepath.Join(p.New.Bin, "../lib"))
+	}
+	if dir := p.Old.ConfigDirectory(); dir != "" {
+		text = replacePath(text, dir, p.New.ConfigDirectory())
+		// Debian's values of external_pid_file and cluster_name, and its server log
+		for _, format := range []string{"/var/run/postgresql/%d-%s.pid", "%d/%s", "/var/log/postgresql/postgresql-%d-%s.log"} {
+			text = replacePath(text, fmt.Sprintf(format, p.From, filepath.Base(dir)), fmt.Sprintf(format, p.To, filepath.Base(dir)))
+		}
 	}
 	return text
+}
+
+// RewriteAll returns a copy of a list with Rewrite applied to each text.
+func (p *Plan) RewriteAll(texts []string) []string {
+	all := slices.Clone(texts)
+	for i, text := range all {
+		all[i] = p.Rewrite(text)
+	}
+	return all
+}
+
+// isShared reports whether a directory also has programs that do not belong to PostgreSQL.
+func isShared(bin string) bool { return bin == "/usr/bin" || bin == "/usr/local/bin" || bin == "/bin" }
+
+// replacePath replaces a path in a text, where it stands alone or begins a longer path.
+func replacePath(text, from, to string) string {
+	if !strings.Contains(text, from) {
+		return text
+	}
+	return regexp.MustCompile(`(^|[^\w./+-])`+regexp.QuoteMeta(from)+`($|[^\w.+-])`).ReplaceAllString(text, "${1}"+to+"${2}")
 }
 
 // convertFile returns a configuration file for the new version. main is true for postgresql.conf.
@@ -137,15 +174,36 @@ func (p *Plan) ConvertFiles(dir string) error {
 			return err
 		}
 		main := path == filepath.Join(dir, filepath.Base(p.Old.Config))
-		return atomicfile.Write(path, []byte(p.convertFile(string(text), main)), info.Mode().Perm())
+		converted := p.convertFile(string(text), main)
+		if p.Old.ConfigDirectory() == "" {
+			converted = p.relativeIncludes(converted, filepath.Join(p.New.Data, strings.TrimPrefix(path, dir)))
+		}
+		return atomicfile.Write(path, []byte(converted), info.Mode().Perm())
 	})
+}
+
+// relativeIncludes lets a file in the new data directory include others there by relative paths, so that the files also
+// work under the name that the directory has before the commit.
+func (p *Plan) relativeIncludes(text, file string) string {
+	var b strings.Builder
+	for line := range strings.Lines(text) {
+		if name, path := pgconf.ParseLine(line); pgconf.IsInclude(name) && within(path, p.New.Data) {
+			path, _ = filepath.Rel(filepath.Dir(file), path) // Both paths are absolute.
+			line = pgconf.FormatLine(name, path)
+		}
+		b.WriteString(line)
+	}
+	return b.String()
 }
 
 // Digest returns a value that changes with the old version's configuration directory. Files in the data directory
 // do not count, because they are converted when the host switches.
 func (p *Plan) Digest() (string, error) {
+	if p.Old.ConfigDirectory() == "" {
+		return "none", nil
+	}
 	sum := sha256.New()
-	err := filepath.WalkDir(filepath.Dir(p.Old.Config), func(path string, e fs.DirEntry, err error) error {
+	err := filepath.WalkDir(p.Old.ConfigDirectory(), func(path string, e fs.DirEntry, err error) error {
 		if err != nil || !e.Type().IsRegular() {
 			return err
 		}
@@ -168,34 +226,5 @@ func (p *Plan) CheckCurrent(server Paths) error {
 	case statErr == nil:
 		return fmt.Errorf("%s exists already; move it elsewhere", p.New.Data)
 	}
-	return nil
-}
-
-// setAsideSuffix and the ID of an upgrade are appended to the directories that its rollback has set aside.
-const setAsideSuffix = ".pgproxy-rollback-"
-
-// work returns the directory in which the data is converted, and rehearsal the one for the copies of the schema.
-func (p *Plan) work() string      { return p.New.Data + ".pgproxy-upgrade" }
-func (p *Plan) rehearsal() string { return p.New.Data + ".pgproxy-rehearsal" }
-
-// Leftovers returns the existing directories that the host no longer needs when the upgrade is finished or given up.
-// server has the paths in use. If they are not those of the plan, as after an upgrade by hand, the directories of both
-// versions stay.
-func (p *Plan) Leftovers(server Paths) (dirs []string) {
-	switch {
-	case p.Switched && server == p.New:
-		dirs = []string{p.Old.Data, filepath.Dir(p.Old.Config)}
-	case !p.Switched && server == p.Old && !exists(p.New.Data):
-		dirs = []string{filepath.Dir(p.New.Config)}
-	}
-	for _, data := range []string{p.Old.Data, p.New.Data} {
-		aside, _ := filepath.Glob(data + setAsideSuffix + "*") // CheckPaths rules out a malformed pattern.
-		dirs = append(dirs, aside...)
-	}
-	return slices.DeleteFunc(append(dirs, p.work(), p.rehearsal()), func(dir string) bool { return !exists(dir) })
-}
-
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
+	return p.checkLinks()
 }

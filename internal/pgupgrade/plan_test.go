@@ -1,6 +1,7 @@
 package pgupgrade
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -56,6 +57,48 @@ work_mem = 'it''s'
 	}
 }
 
+func TestRewrite(t *testing.T) {
+	redHat := &Plan{
+		From: 15, To: 18, Old: Paths{"/var/lib/pgsql/data", "/var/lib/pgsql/data/postgresql.conf", "/usr/bin"},
+		New: Paths{"/var/lib/pgsql/data-18", "/var/lib/pgsql/data-18/postgresql.conf", "/usr/pgsql-18/bin"},
+	}
+	for _, c := range []struct {
+		plan       *Plan
+		text, want string
+	}{
+		{redHat, "bin_directory: /usr/bin\n", "bin_directory: /usr/pgsql-18/bin\n"},
+		{redHat, "PATH=/usr/bin /usr/bin/pgbackrest /usr/lib /var/lib/pgsql/data/%p", "PATH=/usr/bin /usr/bin/pgbackrest /usr/lib /var/lib/pgsql/data-18/%p"},
+		{debianPlan(""), "log_file: /var/log/postgresql/postgresql-15-main.log", "log_file: /var/log/postgresql/postgresql-18-main.log"},
+		{debianPlan(""), "$libdir:/usr/lib/postgresql/15/lib", "$libdir:/usr/lib/postgresql/18/lib"},
+	} {
+		if got := c.plan.Rewrite(c.plan.Rewrite(c.text)); got != c.want {
+			t.Errorf("Rewrite(%q) = %q, want %q", c.text, got, c.want)
+		}
+	}
+}
+
+func TestSibling(t *testing.T) {
+	for dir, want := range map[string]string{"/wal": "/wal-18", "/wal-15": "/wal-18", "/wal/15": "/wal/18", "/wal115": "/wal115-18"} {
+		if got := Sibling(dir, 15, 18); got != want {
+			t.Errorf("Sibling(%q) = %q, want %q", dir, got, want)
+		}
+	}
+}
+
+func TestCheckLinks(t *testing.T) {
+	for file, want := range map[string]string{
+		"/space/PG_15_1/1": "<nil>", "/space/PG_18_1/1": "does not belong to this server", "/wal-18/1": "needs it for its WAL",
+	} {
+		root := t.TempDir()
+		p := debianPlan(root)
+		write(t, root+file, "")
+		err := errors.Join(os.MkdirAll(p.Old.Data+"/pg_tblspc", 0o700), os.Symlink(root+"/space", p.Old.Data+"/pg_tblspc/1"), os.Symlink(root+"/wal", p.Old.Data+"/pg_wal"))
+		if err = errors.Join(err, p.checkLinks()); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("with %s: got %v, want %q", file, err, want)
+		}
+	}
+}
+
 func TestLeftovers(t *testing.T) {
 	for name, c := range map[string]struct {
 		switched, newData, usesNew bool
@@ -107,7 +150,6 @@ func TestRefusal(t *testing.T) {
 	}{
 		"plain":                {func(*Facts, *Plan, *Circumstances) {}, ""},
 		"other superuser":      {func(f *Facts, _ *Plan, _ *Circumstances) { f.InstallUser = false }, "initdb"},
-		"tablespace":           {func(f *Facts, _ *Plan, _ *Circumstances) { f.Tablespaces = 1 }, "tablespaces" + Manual},
 		"subscription":         {func(f *Facts, _ *Plan, _ *Circumstances) { f.Subscriptions = 1 }, "subscriptions" + Manual},
 		"prepared transaction": {func(f *Facts, _ *Plan, _ *Circumstances) { f.Transactions = 1 }, "prepared transactions"},
 		"operator's standbys":  {func(f *Facts, _ *Plan, _ *Circumstances) { f.SynchronousNames = "h2" }, "synchronous_standby_names"},

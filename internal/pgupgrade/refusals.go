@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -25,7 +24,7 @@ const (
 	keepsStatistics = 18
 )
 
-// plainPath matches the paths that survive the two shells through which pg_upgrade passes a server's options.
+// plainPath matches the paths that need no quoting in pg_upgrade's shell commands, in a pattern or in a configuration file.
 var plainPath = regexp.MustCompile(`^/[\w./+-]+$`)
 
 // CheckPaths returns an error if the plan has versions or paths that are not supported.
@@ -35,8 +34,8 @@ func (p *Plan) CheckPaths() error {
 		return fmt.Errorf("the server has version %d, so %d is no upgrade", p.From, p.To)
 	case p.To < oldestTarget || p.To > newestTarget:
 		return fmt.Errorf("pgproxy upgrades only to the versions %d to %d%s", oldestTarget, newestTarget, Manual)
-	case strings.HasPrefix(p.New.Data+"/", p.Old.Data+"/"), strings.HasPrefix(p.New.Data+"/", filepath.Dir(p.Old.Config)+"/"):
-		return errors.New("the new data directory must be outside the old version's directories, which are deleted in the end")
+	case slices.ContainsFunc([]string{p.New.Data, p.New.Bin}, func(dir string) bool { return within(dir, p.Old.Data) || within(dir, p.Old.ConfigDirectory()) }):
+		return errors.New("the new data directory and programs must be outside the old version's directories, which are deleted in the end")
 	}
 	for _, path := range []string{p.Old.Data, p.Old.Config, p.Old.Bin, p.New.Data, p.New.Config, p.New.Bin} {
 		if !plainPath.MatchString(path) {
@@ -55,10 +54,11 @@ type Facts struct {
 	Ctype       string
 	Checksums   bool
 	SegmentMB   int
+	GroupAccess bool
 	Bytes       uint64
+	Tablespaces map[string]uint64 // the parts of Bytes that are outside the data directory, by directory
 	Databases   []string
 
-	Tablespaces   int
 	Transactions  int // prepared transactions
 	Subscriptions int
 	Slots         []string // logical slots
@@ -77,7 +77,8 @@ const factsQuery = `SELECT json_build_object(
 	'Encoding', pg_encoding_to_char(encoding), 'Collate', datcollate, 'Ctype', datctype,
 	'Checksums', current_setting('data_checksums')::bool, 'SegmentMB', pg_size_bytes(current_setting('wal_segment_size')) >> 20,
 	'Bytes', (SELECT sum(pg_database_size(oid)) FROM pg_database), 'Databases', ARRAY(SELECT datname FROM pg_database WHERE datallowconn),
-	'Tablespaces', (SELECT count(*) - 2 FROM pg_tablespace), 'Transactions', (SELECT count(*) FROM pg_prepared_xacts),
+	'Tablespaces', (SELECT json_object_agg(dir, pg_tablespace_size(oid)) FROM pg_tablespace, pg_tablespace_location(oid) dir WHERE dir LIKE '/%'),
+	'GroupAccess', current_setting('data_directory_mode') = '0750', 'Transactions', (SELECT count(*) FROM pg_prepared_xacts),
 	'Subscriptions', (SELECT count(*) FROM pg_subscription),
 	'Slots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary ORDER BY 1),
 	'IdleSlots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT active ORDER BY 1),
@@ -101,7 +102,6 @@ func (f *Facts) Refusal(p *Plan, c Circumstances) error {
 		}
 	}
 	refuse(!f.InstallUser, "pg_upgrade needs the superuser that initdb has created, but agent.connect names another role")
-	refuse(f.Tablespaces > 0, "the server has tablespaces"+Manual)
 	refuse(f.Subscriptions > 0, "the server has subscriptions"+Manual)
 	refuse(f.ArchiveMode == "always", "the server has archive_mode = always"+Manual)
 	if f.Primary {

@@ -4,10 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -15,7 +14,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/libpq"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/run"
+	"github.com/pgproxy/pgproxy/internal/shellquote"
 )
 
 const (
@@ -24,6 +25,10 @@ const (
 	// programTimeout is a last resort. The caller's context normally ends a program long before it.
 	programTimeout = 24 * time.Hour
 )
+
+// small are the options that keep a server from taking the memory and the log files of a live server with the same
+// configuration. Only the test starts of a conversion run without them.
+var small = []string{"--shared_buffers=128MB", "--huge_pages=off", "--logging_collector=off", "--log_destination=stderr"}
 
 // A server is one data directory with the programs and the configuration that belong to it.
 type server struct {
@@ -34,25 +39,34 @@ type server struct {
 
 // in returns the server in another data directory.
 func (s server) in(data string) server {
+	if s.ConfigDirectory() == "" {
+		s.Config = filepath.Join(data, filepath.Base(s.Config))
+	}
 	s.Data = data
 	return s
 }
 
-// run runs one of the server's programs. env has further variables.
-func (s server) run(ctx context.Context, env []string, program string, args ...string) error {
-	err := run.Command{
+// command returns the command for one of the server's programs. The program connects to the private server by default.
+func (s server) command(program string, args ...string) run.Command {
+	// pg_upgrade connects to both versions, so the session has the settings that the old one knows.
+	env := []string{"PGHOST=" + s.h.Dir, fmt.Sprint("PGPORT=", privatePort), "PGUSER=" + s.h.Live.User, sessionVariable(s.h.From)}
+	return run.Command{
 		Args: append([]string{filepath.Join(s.Bin, program)}, args...), Dir: s.h.Dir, Timeout: programTimeout, EndWithParent: true,
-		Env: slices.Concat(s.h.Env, []string{"PGHOST=" + s.h.Dir, fmt.Sprint("PGPORT=", privatePort), "PGUSER=" + s.h.Live.User, sessionVariable(s.h.From)}, env),
-	}.Run(ctx)
-	if err != nil {
+		Env: append(s.h.RewriteAll(s.h.Env), env...),
+	}
+}
+
+// run runs one of the server's programs.
+func (s server) run(ctx context.Context, program string, args ...string) error {
+	if err := s.command(program, args...).Run(ctx); err != nil {
 		return fmt.Errorf("%s: %w", program, err)
 	}
 	return nil
 }
 
-// create runs initdb with the properties that pg_upgrade requires to be equal, and adds the old server's
-// configuration files.
-func (s server) create(ctx context.Context, f *Facts) error {
+// create runs initdb with the properties of the old server, and adds that server's configuration files. wal is the
+// target of pg_wal, or "" if that is no symbolic link.
+func (s server) create(ctx context.Context, f *Facts, wal string) error {
 	args := []string{
 		"-D", s.Data, "-U", s.h.Live.User, "--no-sync", "--auth=reject", "--encoding=" + f.Encoding, "--lc-collate=" + f.Collate,
 		"--lc-ctype=" + f.Ctype, fmt.Sprint("--wal-segsize=", f.SegmentMB),
@@ -62,7 +76,13 @@ func (s server) create(ctx context.Context, f *Facts) error {
 	} else if s.version >= 18 {
 		args = append(args, "--no-data-checksums")
 	}
-	if err := s.run(ctx, nil, "initdb", args...); err != nil {
+	if f.GroupAccess {
+		args = append(args, "--allow-group-access")
+	}
+	if wal != "" {
+		args = append(args, "--waldir="+wal)
+	}
+	if err := s.run(ctx, "initdb", args...); err != nil {
 		return err
 	}
 	for _, name := range []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf"} {
@@ -81,44 +101,67 @@ func (s server) configure() error {
 	return s.h.ConvertFiles(s.Data)
 }
 
-// options returns the options that make the server private, except for those that pg_upgrade adds itself. They also
-// keep it from taking the memory and the files of a live server with the same configuration.
-func (s server) options() string {
-	settings := []string{
-		"config_file=" + s.Config, "data_directory=" + s.Data, "external_pid_file=" + filepath.Join(s.h.Dir, "postmaster.pid"),
-		"archive_command=", "synchronous_standby_names=", "max_worker_processes=0", "autovacuum=off",
-		"shared_buffers=128MB", "huge_pages=off", "logging_collector=off", "log_destination=stderr", "lc_messages=C",
-		"default_transaction_read_only=off", "statement_timeout=0",
+// options returns the options of the private server for a shell, followed by more.
+func (s server) options(more ...string) string {
+	words := s.h.Options
+	if s.version == s.h.To {
+		words = s.relocated(s.h.RewriteAll(words))
 	}
-	if s.version >= 17 { // A login trigger could write to linked files before the agent has recorded that.
-		settings = append(settings, "event_triggers=off")
+	words = slices.Concat(words, []string{
+		"--config_file=" + s.Config, "--data_directory=" + s.Data, "--external_pid_file=" + filepath.Join(s.h.Dir, "postmaster.pid"),
+		fmt.Sprint("--port=", privatePort), "--listen_addresses=", "--unix_socket_directories=" + s.h.Dir,
+		"--archive_command=", "--synchronous_standby_names=", "--max_worker_processes=0", "--autovacuum=off",
+		"--lc_messages=C", "--restart_after_crash=on",
+	}, more)
+	if s.version >= 17 {
+		words = append(words, "--event_triggers=off", "--transaction_timeout=0")
 	}
 	if s.version >= 15 {
-		settings = append(settings, "archive_library=")
+		words = append(words, "--archive_library=")
 	} else {
-		settings = append(settings, "stats_temp_directory=pg_stat_tmp")
+		words = append(words, "--stats_temp_directory=pg_stat_tmp")
 	}
-	return "-c " + strings.Join(settings, " -c ")
+	for i, word := range words {
+		words[i] = shellquote.Word(word)
+	}
+	return strings.Join(words, " ")
 }
 
-// while starts the server privately, calls f, and shuts the server down.
-func (s server) while(ctx context.Context, f func() error) error {
+// relocated returns options that name the server's own files instead of those in the new data directory, which does not
+// exist before the commit. They cover the configuration files and the given options of the host.
+func (s server) relocated(host []string) (words []string) {
+	settings, _ := pgconf.Read(s.Config, filepath.Join(s.Data, "postgresql.auto.conf")) // The server reports an error itself.
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		if within(settings[name], s.h.New.Data) {
+			words = append(words, "--"+name+"="+settings[name])
+		}
+	}
+	words = append(words, host...)
+	for i, word := range words {
+		words[i] = replacePath(word, s.h.New.Data, s.Data)
+	}
+	return words
+}
+
+// while starts the server privately with further options, calls f unless that is nil, and shuts the server down.
+func (s server) while(ctx context.Context, options []string, f func() error) error {
 	log := filepath.Join(s.h.Dir, "server.log")
 	if err := os.WriteFile(log, nil, 0o600); err != nil {
 		return err
 	}
-	options := fmt.Sprintf("%s -c listen_addresses= -c unix_socket_directories=%s -p %d", s.options(), s.h.Dir, privatePort)
 	wait := fmt.Sprint(int(programTimeout.Seconds()))
-	if err := s.run(ctx, nil, "pg_ctl", "start", "-s", "-w", "-t", wait, "-D", s.Data, "-l", log, "-o", options); err != nil {
-		if text := errorsIn(log); text != "" {
+	if err := s.run(ctx, "pg_ctl", "start", "-s", "-w", "-t", wait, "-D", s.Data, "-l", log, "-o", s.options(options...)); err != nil {
+		if text := errorsIn(readText(log)); text != "" {
 			err = errors.New(text)
 		}
 		return fmt.Errorf("PostgreSQL %d does not start: %w", s.version, err)
 	}
-	if err := f(); err != nil {
-		return err // The caller of the Host's method stops the server.
+	if f != nil {
+		if err := f(); err != nil {
+			return err // The caller of the Host's method stops the server.
+		}
 	}
-	if err := s.run(ctx, nil, "pg_ctl", "stop", "-s", "-w", "-t", wait, "-D", s.Data, "-m", "fast"); err != nil {
+	if err := s.run(ctx, "pg_ctl", "stop", "-s", "-w", "-t", wait, "-D", s.Data, "-m", "fast"); err != nil {
 		return fmt.Errorf("PostgreSQL %d has not shut down in order: %w", s.version, err)
 	}
 	return nil
@@ -141,27 +184,4 @@ func (s server) query(ctx context.Context, sql string) ([][]string, error) {
 		return nil, err
 	}
 	return query(ctx, cfg, sql)
-}
-
-// errorLine matches the lines of a log that explain a failure. A server logs a wrong setting with the severity LOG.
-var errorLine = regexp.MustCompile(`(?m)(?:ERROR:|FATAL:|PANIC:|from TOC entry|LOG:  (?:unrecognized|invalid|syntax error)).*`)
-
-// maxErrorLines limits the lines of a log or a report in an error.
-const maxErrorLines = 6
-
-// errorsIn returns the first errors in a log file, or in the logs and reports below a directory.
-func errorsIn(root string) string {
-	var lines []string
-	_ = filepath.WalkDir(root, func(path string, _ fs.DirEntry, _ error) error { // An unreadable file explains nothing.
-		switch filepath.Ext(path) {
-		case ".log":
-			text, _ := os.ReadFile(path)
-			lines = append(lines, errorLine.FindAllString(string(text), maxErrorLines)...)
-		case ".txt":
-			text, _ := os.ReadFile(path)
-			lines = append(lines, strings.FieldsFunc(string(text), func(r rune) bool { return r == '\n' })...)
-		}
-		return nil
-	})
-	return strings.Join(lines[:min(len(lines), maxErrorLines)], "; ")
 }

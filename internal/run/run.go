@@ -38,6 +38,9 @@ type Command struct {
 	Timeout time.Duration
 	Keep    Privileges
 
+	// Output receives the whole output before Run returns an error, unless it is nil or a background job keeps the pipe open.
+	Output io.Writer
+
 	DiscardStdout bool // an error includes only the standard error
 	EndWithParent bool // the kernel kills the program, but not its children, if pgproxy dies
 }
@@ -53,11 +56,16 @@ func (c Command) Run(ctx context.Context) error {
 		return err
 	}
 	var output tail
+	var whole bytes.Buffer
+	to := io.Writer(&output)
+	if c.Output != nil {
+		to = io.MultiWriter(&output, &whole)
+	}
 	closed := make(chan struct{})
 	go func() {
 		defer close(closed)
 		defer r.Close()
-		_, _ = io.Copy(&output, r) // Neither the pipe nor tail can fail.
+		_, _ = io.Copy(to, r) // Neither the pipe nor tail can fail.
 	}()
 	err = With(c.Keep, c.cmd(ctx, w).Run)
 	w.Close()
@@ -69,6 +77,9 @@ func (c Command) Run(ctx context.Context) error {
 	}
 	select {
 	case <-closed:
+		if c.Output != nil {
+			_, _ = whole.WriteTo(c.Output) // The error of the command matters more.
+		}
 	case <-time.After(pipeWait):
 	}
 	if text := output.String(); text != "" {

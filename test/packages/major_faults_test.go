@@ -91,8 +91,8 @@ func (s *majorSite) interrupt(version int, victim, phase string) string {
 			host = m.Name
 		}
 	}
-	// pg_upgrade and the agent are hit while the new version runs for the first time. Missing its configuration file, the service stays down.
-	const started = "until test -e /var/lib/postgresql/*/main.pgproxy-upgrade/postmaster.pid; do sleep 0.05; done; "
+	// pg_upgrade and the agent are hit while pg_upgrade runs the new version. Missing its configuration file, the service stays down.
+	const started = "until test -e /var/lib/postgresql/*/main.pgproxy-upgrade/postmaster.pid && grep -qsx pg_upgrade /proc/*/comm; do sleep 0.05; done; "
 	const program = started + "kill -%s $(grep -lsx pg_upgrade /proc/*/comm | cut -d/ -f3)"
 	script := map[string]string{
 		theCommand: "", theLeader: "kill -9 $pid", theAgent: started + "kill -9 $pid", theProgram: fmt.Sprintf(program, "KILL"), theFrozenProgram: fmt.Sprintf(program, "STOP"),

@@ -28,7 +28,7 @@ const otherVersions = source + "/bin/upgrade"
 // startingRelease names the minor release that a cluster begins with, if that is not the newest. scripts/upgrade-versions.sh has the reason.
 var startingRelease = map[int]string{17: "17.10"}
 
-// upgradePatience is the timeout for pgproxy upgrade, which runs pg_upgrade three times and rebuilds the standbys.
+// upgradePatience is the timeout for pgproxy upgrade, which rehearses, runs pg_upgrade and rebuilds the standbys.
 const upgradePatience = 6 * time.Minute
 
 // A majorSite is a cluster from pgproxy init and join, for a major upgrade. h3 has a standby or is a witness.
@@ -51,11 +51,23 @@ func eachShape(t *testing.T, test func(t *testing.T, witness bool)) {
 // further keys in config.
 func newMajorSite(t *testing.T, version int, witness bool, config string, before func(h1 *machine)) *majorSite {
 	t.Helper()
+	s := bootMajorSite(t, version, witness)
+	h1 := s.hosts["h1"]
+	h1.server()
+	h1.sql("app", "SET ROLE app; CREATE TABLE log (client text); CREATE INDEX ON log (client)")
+	before(h1)
+	s.initAndJoin(config)
+	return s
+}
+
+// bootMajorSite boots the hosts, and installs pgproxy and Debian's cluster of the given version.
+func bootMajorSite(t *testing.T, version int, witness bool) *majorSite {
+	t.Helper()
 	if _, err := os.Stat(otherVersions + "/18/bin"); err != nil {
 		t.Fatalf("no other versions of PostgreSQL (make major-deps unpacks them): %v", err)
 	}
 	deb, _ := newDeb(t)
-	install, initialize, _ := threeCommands(t)
+	install, _, _ := threeCommands(t)
 	lab := network(t)
 	s := &majorSite{cluster: cluster{t, map[string]*machine{}}, nets: map[string]*netlab.Host{}, servers: []string{"h1", "h2", "h3"}, version: version}
 	var err error
@@ -78,19 +90,25 @@ func newMajorSite(t *testing.T, version int, witness bool, config string, before
 			m.installRelease(version, cmp.Or(startingRelease[version], fmt.Sprint(version)))
 		}
 	})
-	h1 := s.hosts["h1"]
-	h1.server()
-	h1.sql("app", "SET ROLE app; CREATE TABLE log (client text); CREATE INDEX ON log (client)")
-	before(h1)
-	h1.runWithInput(config, "cat >keys.yaml")
-	joins := printedJoins(t, h1.run(initialize+" --yes --config keys.yaml"), 2)
-	s.hosts["h2"].run(joins[0] + " --yes")
 	if witness {
-		s.servers, joins[1] = s.servers[:2], joins[1]+" --witness"
+		s.servers = s.servers[:2]
+	}
+	return s
+}
+
+// initAndJoin runs pgproxy init on h1 with the further keys in config, and pgproxy join on the other hosts.
+func (s *majorSite) initAndJoin(config string) {
+	s.t.Helper()
+	_, initialize, _ := threeCommands(s.t)
+	h1 := s.hosts["h1"]
+	h1.runWithInput(config, "cat >keys.yaml")
+	joins := printedJoins(s.t, h1.run(initialize+" --yes --config keys.yaml"), 2)
+	s.hosts["h2"].run(joins[0] + " --yes")
+	if len(s.servers) == 2 {
+		joins[1] += " --witness"
 	}
 	s.hosts["h3"].run(joins[1] + " --yes")
 	s.awaitHealthy()
-	return s
 }
 
 // installVersion does what the package of a version does: it provides the programs, and starts a new cluster.
@@ -158,7 +176,7 @@ func (s *majorSite) awaitStreaming() {
 	s.hosts["h3"].wait("all standbys stream", "", fmt.Sprintf(`s=$(pgproxy status); echo "$s"
 		[ "$(echo "$s" | grep -c ' up  *standby .*streaming')" = %d ] && ! echo "$s" | grep 'in progress'`, len(s.servers)-1))
 	s.onServers(func(m *machine) {
-		if got := m.sql("-h /run/postgresql -p 5432 postgres", "SELECT current_setting('server_version_num')::int / 10000"); got != fmt.Sprintln(s.version) {
+		if got := m.psql("SELECT current_setting('server_version_num')::int / 10000"); got != fmt.Sprintln(s.version) {
 			s.t.Errorf("a server has version %s, want %d", got, s.version)
 		}
 	})
@@ -193,8 +211,8 @@ func (s *majorSite) upgrade(host, arguments string, each func(line string) bool)
 	return out.String(), err
 }
 
-// succeed upgrades the cluster, and checks what the command and pgproxy history say.
-func (s *majorSite) succeed(version int, options string) {
+// succeed upgrades the cluster, and checks what the command and pgproxy history say. It returns the command's output.
+func (s *majorSite) succeed(version int, options string) string {
 	s.t.Helper()
 	out, err := s.upgrade("h3", fmt.Sprint(version, " ", options), nil)
 	if s.t.Logf("pgproxy upgrade:\n%s", out); err != nil {
@@ -204,6 +222,7 @@ func (s *majorSite) succeed(version int, options string) {
 	s.contains("the history", s.hosts["h3"].run("pgproxy history"), "upgrade", fmt.Sprint("to PostgreSQL ", version))
 	s.version = version
 	s.awaitStreaming()
+	return out
 }
 
 // refuse checks that the command is refused for the given reason, before the upgrade has begun.
@@ -253,7 +272,14 @@ func (s *majorSite) checkAndFailOver() {
 	s.onServers(func(m *machine) {
 		m.wait("pg_amcheck passes", "", fmt.Sprintf("cd /; sudo -u postgres /usr/lib/postgresql/%d/bin/pg_amcheck -p 5432 --heapallindexed app", s.version))
 	})
-	s.hosts[old].run(fmt.Sprintf("kill -9 $(head -n 1 /var/lib/postgresql/%d/main/postmaster.pid)", s.version))
+	s.failOver(fmt.Sprintf("/var/lib/postgresql/%d/main", s.version))
+}
+
+// failOver kills the primary, which has the given data directory, and waits until it is a standby.
+func (s *majorSite) failOver(data string) {
+	s.t.Helper()
+	old := s.primary()
+	s.hosts[old].run("kill -9 $(head -n 1 " + data + "/postmaster.pid)")
 	s.hosts["h3"].wait("another server is the primary", "", "pgproxy status | grep '^h.* up  *primary ' | grep -v "+old)
 	s.awaitStreaming()
 }

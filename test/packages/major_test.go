@@ -106,34 +106,6 @@ func TestMajorFrom15(t *testing.T) {
 	})
 }
 
-// TestMajorByHand follows the manual's procedure for the installations that pgproxy upgrade refuses.
-func TestMajorByHand(t *testing.T) {
-	pgtest.Long(t)
-	s := newMajorSite(t, 15, true, "failover: {synchronous: on}\n", func(h1 *machine) { h1.sql("app", "INSERT INTO log VALUES ('before')") })
-	h1, h2 := s.hosts["h1"], s.hosts["h2"]
-	p := readProcedure(t, "upgrades.md", "Major upgrade by hand")
-	for _, m := range []*machine{h1, h2} {
-		m.installVersion(17)
-		m.follow("", p.step(1))
-	}
-	pause, stop, _ := strings.Cut(p.step(2), "\n")
-	h1.follow("", pause)
-	s.all(func(_ string, m *machine) { m.follow("", stop) })
-	h1.follow("", p.step(3))
-	h2.follow("", p.step(3))
-	h1.follow("", p.step(4)+p.step(6))
-	h2.follow("", p.step(5)+p.step(6))
-	server, start, _ := strings.Cut(p.step(7), "\n")
-	h1.follow("", server)
-	s.all(func(_ string, m *machine) { m.follow("", start) })
-	h1.wait("the new identifier is reported", "", "pgproxy status | grep 'system identifier'")
-	h1.follow("", p.step(8))
-	s.version = 17
-	s.awaitHealthy()
-	s.checkAndFailOver()
-	s.contains("the rows", h1.wait("a client reads", "", through("app", "app", "TABLE log")), "before")
-}
-
 // TestMajorFrom17 upgrades a cluster with pgvector, a subscriber and pgBackRest.
 func TestMajorFrom17(t *testing.T) {
 	eachShape(t, func(t *testing.T, witness bool) {
@@ -181,27 +153,29 @@ func TestMajorFrom17(t *testing.T) {
 	})
 }
 
-// TestMajorPause upgrades much data, and many tables. It prints the figures of docs/upgrades.md.
+// TestMajorPause compares the pause with the plan. It needs an idle machine, and prints the figures of docs/upgrades.md.
 func TestMajorPause(t *testing.T) {
 	pgtest.Long(t)
-	s := newMajorSite(t, 15, true, "", func(h1 *machine) {
-		h1.sql("app", "CREATE TABLE big AS SELECT n, repeat('x', 1000) FROM generate_series(1, 920000) n; ALTER TABLE big ADD PRIMARY KEY (n)")
-	})
-	h1 := s.hosts["h1"]
-	s.onServers(func(m *machine) { m.installRelease(17, startingRelease[17]) })
-	measure := func(version int) {
-		s.prepare(version, "")
-		w := startWriter(t, s.client)
-		s.succeed(version, "")
-		t.Logf("writes waited %v, in a database of %s", w.stop(), h1.sql("app", "SELECT pg_size_pretty(pg_database_size('app'))"))
-		if len(w.failures()) > 0 {
-			t.Errorf("the writer got errors: %v", w.failures())
-		}
-		s.finish()
+	for name, script := range map[string]string{
+		"1 GB":          "CREATE TABLE big AS SELECT n, repeat('x', 1000) FROM generate_series(1, 920000) n; ALTER TABLE big ADD PRIMARY KEY (n)",
+		"tables":        `SELECT format('CREATE TABLE t%s (n int PRIMARY KEY, v text); INSERT INTO t%1$s VALUES (1)', i) FROM generate_series(1, 1000) i \gexec`,
+		"large objects": `SELECT 'SELECT count(lo_from_bytea(0, ''x'')) FROM generate_series(1, 2000)' FROM generate_series(1, 250) \gexec`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newMajorSite(t, 15, true, "", func(h1 *machine) { h1.sql("app", script) })
+			s.onServers(func(m *machine) { m.installVersion(17) })
+			s.prepare(17, "")
+			w := startWriter(t, s.client)
+			_, plan, _ := strings.Cut(s.succeed(17, ""), "Writes wait about ")
+			var planned float64
+			_, err := fmt.Sscan(plan, &planned)
+			waited := w.stop().Seconds()
+			if t.Logf("planned %.0f s, writes waited %.1f s, ratio %.2f", planned, waited, waited/planned); err != nil || waited > 2*planned || waited < planned/2 {
+				t.Errorf("writes waited %.1f s, want the planned %.0f s within a factor of two (%v)", waited, planned, err)
+			}
+			if len(w.failures()) > 0 {
+				t.Errorf("the writer got errors: %v", w.failures())
+			}
+		})
 	}
-	measure(17)
-	h1.sql("app", `DROP TABLE big; DO $$ BEGIN FOR i IN 1..1000 LOOP
-		EXECUTE format('CREATE TABLE t%s (n int PRIMARY KEY, v text); INSERT INTO t%1$s VALUES (1)', i); COMMIT; END LOOP; END $$`)
-	s.onServers(func(m *machine) { m.installVersion(18) })
-	measure(18)
 }

@@ -25,6 +25,7 @@ func (noHost) rehearse(cluster.UpgradeRequest) cluster.Rehearsal {
 func UseUpgradedPaths(c *configs.Config) {
 	if a := c.Agent; a != nil && a.Storage == nil { // pgproxy-disk runs as root, and must not trust data_dir
 		plan, _ := pgupgrade.ReadPlan(c.DataDir) // The agent reports this error. Other users cannot read the file.
+		a.LogFile = plan.CurrentLog(a.Paths(), a.LogFile)
 		a.SetPaths(plan.Current(a.Paths()))
 	}
 }
@@ -38,9 +39,10 @@ func (m *member) runningAfterUpgrade() *activeConfig {
 	}
 	now, cfg, section := *was, *was.Config, *was.Agent
 	section.SetPaths(m.agent.Paths())
+	section.LogFile = m.agent.LogFile()
 	cfg.Agent, now.Config, now.keys = &section, &cfg, maps.Clone(was.keys)
 	keys := configs.KeysOf(&cfg)
-	for _, key := range []string{"agent.data_directory", "agent.config_file", "agent.bin_directory"} {
+	for _, key := range []string{"agent.data_directory", "agent.config_file", "agent.bin_directory", "agent.log_file"} {
 		now.keys[key] = keys[key]
 	}
 	return &now

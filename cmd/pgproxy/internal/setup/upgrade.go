@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/pgdata"
@@ -94,6 +95,7 @@ type PrepareUpgrade struct {
 	Set, Unset      []string
 	BeforeArchiving string
 	DataDirectory   string
+	BinDirectory    string
 }
 
 // Run prepares this host, or replaces an earlier preparation.
@@ -110,12 +112,11 @@ func (c *PrepareUpgrade) Run(ctx context.Context) error {
 	if h.plan != nil && (h.plan.Switched || h.plan.To != c.Version) {
 		return fmt.Errorf("the upgrade to PostgreSQL %d is not finished on this host; run pgproxy upgrade finish first", h.plan.To)
 	}
-	a := h.cfg.Agent
-	old, err := FindServer(ctx, ServerFlags{DataDirectory: a.DataDirectory, ConfigFile: a.ConfigFile, BinDirectory: a.BinDirectory})
+	old, err := ConfiguredServer(ctx, h.cfg)
 	if err != nil {
 		return err
 	}
-	plan, err := c.newPlan(h, old)
+	plan, err := c.newPlan(ctx, h, old)
 	if err != nil {
 		return err
 	}
@@ -133,31 +134,65 @@ func (c *PrepareUpgrade) Run(ctx context.Context) error {
 
 var settingName = regexp.MustCompile(`^[a-z_][a-z0-9_.]*$`)
 
-// newPlan derives the new version's paths from those of the old server.
-func (c *PrepareUpgrade) newPlan(h upgradeHost, old *Server) (*pgupgrade.Plan, error) {
-	from, to, name := strconv.Itoa(old.Version), strconv.Itoa(c.Version), filepath.Base(filepath.Dir(old.ConfigFile))
-	debian := func(version, data string) pgupgrade.Paths {
-		return pgupgrade.Paths{
-			Data: data, Config: filepath.Join("/etc/postgresql", version, name, "postgresql.conf"), Bin: filepath.Join("/usr/lib/postgresql", version, "bin"),
-		}
+// newPaths derives the new version's paths from those of the old server and the flags.
+func (c *PrepareUpgrade) newPaths(ctx context.Context, old *Server) (p pgupgrade.Paths) {
+	from, to := strconv.Itoa(old.Version), strconv.Itoa(c.Version)
+	renumber := func(path string) string {
+		return regexp.MustCompile(`(\D)`+from+`(\.\d+)?/`).ReplaceAllString(path, "${1}"+to+"/")
 	}
-	data := strings.Replace(old.DataDirectory, "/"+from+"/", "/"+to+"/", 1)
-	if data == old.DataDirectory {
-		data += "-" + to
+	if p.Bin = renumber(old.BinDirectory); p.Bin == old.BinDirectory {
+		p.Bin = "/usr/pgsql-" + to + "/bin" // Red Hat's own packages cannot be installed side by side.
 	}
+	p.Data = strings.Replace(old.DataDirectory, "/"+from+"/", "/"+to+"/", 1)
+	parent := filepath.Dir(p.Data)
+	for !exists(parent) {
+		parent = filepath.Dir(parent)
+	}
+	// Below /usr and /etc, the service can write only next to the old data directory.
+	if p.Data == old.DataDirectory || !old.canWrite(ctx, parent) || len(writableDirectories(p.Data, "")) > 0 {
+		p.Data = pgupgrade.Sibling(old.DataDirectory, old.Version, c.Version)
+	}
+	p.Data, p.Bin = filepath.Clean(cmp.Or(c.DataDirectory, p.Data)), filepath.Clean(cmp.Or(c.BinDirectory, p.Bin))
+	if p.Config = filepath.Join(p.Data, filepath.Base(old.ConfigFile)); filepath.Dir(old.ConfigFile) != old.DataDirectory {
+		p.Config = strings.Replace(old.ConfigFile, "/"+from+"/", "/"+to+"/", 1)
+	}
+	return p
+}
+
+// findNew returns the server of the new version, which has no data yet.
+func findNew(ctx context.Context, old *Server, p *pgupgrade.Plan) (*Server, error) {
+	return FindServer(ctx, ServerFlags{DataDirectory: p.New.Data, ConfigFile: p.New.Config, BinDirectory: p.New.Bin, User: old.User, Superuser: old.Superuser})
+}
+
+// newPlan returns the plan for the flags, or the reason why this host cannot be upgraded.
+func (c *PrepareUpgrade) newPlan(ctx context.Context, h upgradeHost, old *Server) (*pgupgrade.Plan, error) {
 	p := &pgupgrade.Plan{
-		From: old.Version, To: c.Version, Old: debian(from, old.DataDirectory), New: debian(to, filepath.Clean(cmp.Or(c.DataDirectory, data))),
-		Set: map[string]string{}, BeforeArchiving: c.BeforeArchiving,
+		From: old.Version, To: c.Version, Old: pgupgrade.Paths{Data: old.DataDirectory, Config: old.ConfigFile, Bin: old.BinDirectory},
+		New: c.newPaths(ctx, old), Set: map[string]string{}, BeforeArchiving: c.BeforeArchiving,
 	}
 	if h.cfg.Agent.Paths() != p.Old || h.cfg.Agent.Storage != nil || h.cfg.Agent.StartCommand != "" {
-		return nil, errors.New("an upgrade needs a cluster of Debian's packages, named in agent.data_directory, agent.config_file and agent.bin_directory, " +
-			"without agent.storage and agent.start_command" + pgupgrade.Manual)
+		return nil, errors.New("an upgrade needs agent.data_directory, agent.config_file and agent.bin_directory, " +
+			"and neither agent.storage nor agent.start_command" + pgupgrade.Manual)
+	}
+	// Only Debian's directory is known to hold nothing but the server's files, and is deleted in the end.
+	if dir := p.Old.ConfigDirectory(); dir != "" && filepath.Dir(dir) != fmt.Sprint("/etc/postgresql/", p.From) {
+		return nil, fmt.Errorf("%s is neither in the data directory nor in Debian's place%s", p.Old.Config, pgupgrade.Manual)
 	}
 	if err := p.CheckPaths(); err != nil {
 		return nil, err
 	}
 	if !exists(filepath.Join(p.New.Bin, "pg_upgrade")) {
-		return nil, fmt.Errorf("%s has no pg_upgrade; install the package postgresql-%d first", p.New.Bin, c.Version)
+		return nil, fmt.Errorf("%s has no pg_upgrade; install PostgreSQL %d first, or name its programs with --bin-directory", p.New.Bin, p.To)
+	}
+	next, err := findNew(ctx, old, p)
+	if err != nil {
+		return nil, err
+	}
+	if next.Version != p.To {
+		return nil, fmt.Errorf("%s has PostgreSQL %d; name the programs of %d with --bin-directory", p.New.Bin, next.Version, p.To)
+	}
+	if err := next.checkPrograms(); err != nil {
+		return nil, err
 	}
 	for _, text := range c.Set {
 		name, value, found := strings.Cut(text, "=")
@@ -179,7 +214,7 @@ func (c *PrepareUpgrade) newPlan(h upgradeHost, old *Server) (*pgupgrade.Plan, e
 
 // steps returns the steps that carry out the preparation.
 func (c *PrepareUpgrade) steps(h upgradeHost, old *Server, p *pgupgrade.Plan) (steps []Step, err error) {
-	from, to := filepath.Dir(p.Old.Config), filepath.Dir(p.New.Config)
+	from, to := p.Old.ConfigDirectory(), p.New.ConfigDirectory()
 	data := p.New.Data
 	if h.plan == nil && exists(to) { // The package has created a cluster.
 		data = cmp.Or(settingIn(p.New.Config, "data_directory"), data)
@@ -192,12 +227,24 @@ func (c *PrepareUpgrade) steps(h upgradeHost, old *Server, p *pgupgrade.Plan) (s
 		}})
 	}
 	if exists(p.New.Data) && (len(steps) == 0 || data != p.New.Data) {
-		return nil, fmt.Errorf("%s exists already; move it elsewhere, or use --data-directory", p.New.Data)
+		if files, err := os.ReadDir(p.New.Data); err != nil || len(files) > 0 {
+			return nil, fmt.Errorf("%s exists already; move it elsewhere, or use --data-directory", p.New.Data)
+		}
+		steps = append(steps, Step{Title: "Remove the empty directory " + p.New.Data, Do: func(context.Context) error { // of an rpm package
+			return h.owner.As(func() error { return os.Remove(p.New.Data) })
+		}})
 	}
-	if !exists(old.StartFile) || autoStart.MatchString(readText(old.StartFile)) {
+	if old.StartFile != "" && (!exists(old.StartFile) || autoStart.MatchString(readText(old.StartFile))) {
 		steps = append(steps, old.DisableAtBoot())
 	}
-	step := Step{Title: "Copy " + from + " to " + to, Details: []string{"the data will be in " + p.New.Data}}
+	step := Step{Title: "Copy " + from + " to " + to, Details: []string{"the programs are in " + p.New.Bin, "the data will be in " + p.New.Data}}
+	if from == "" {
+		step.Title = "Record the upgrade, which will copy the configuration files with the data"
+	}
+	var wal string
+	if _ = h.owner.As(func() error { wal = p.NewWAL(); return nil }); wal != "" { // A failure recurs in the step.
+		step.Details = append(step.Details, "the WAL will be in "+wal)
+	}
 	if h.plan != nil {
 		step.Details = append(step.Details, "this replaces the files and the options of the earlier preparation")
 	}
@@ -208,23 +255,61 @@ func (c *PrepareUpgrade) steps(h upgradeHost, old *Server, p *pgupgrade.Plan) (s
 		step.Details = append(step.Details, "omit "+name)
 	}
 	step.Do = func(ctx context.Context) error { return h.copyConfiguration(ctx, p) }
-	return append(steps, step), nil
+	guard := Step{Title: fmt.Sprintf("Keep systemd from starting PostgreSQL %d", p.To), Do: func(ctx context.Context) error {
+		next, err := findNew(ctx, old, p)
+		if err != nil {
+			return err
+		}
+		return next.guardUnits(ctx)
+	}}
+	return append(steps, step, guard), nil
 }
 
-// copyConfiguration creates the new version's configuration directory, and records the plan.
+// guardUnits does for the installed units of a new version what HandOver has done for those of the old one. The other
+// drop-ins stay as they are, because the old version still needs them.
+func (s *Server) guardUnits(ctx context.Context) error {
+	for _, unit := range s.units() {
+		if unitProperty(ctx, unit, "LoadState") != "loaded" {
+			continue
+		}
+		file := member.NoRestartFile(unit)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), WriteFile(file, []byte(s.noRestart()), Owner{}, 0o644)); err != nil {
+			return err
+		}
+		if _, err := Systemctl(ctx, "disable", unit); err != nil { // It also makes systemd read the drop-in.
+			return err
+		}
+	}
+	return nil
+}
+
+// copyConfiguration creates the new version's configuration directory if it has one, and records the plan.
 func (h upgradeHost) copyConfiguration(ctx context.Context, p *pgupgrade.Plan) error {
-	from, to := filepath.Dir(p.Old.Config), filepath.Dir(p.New.Config)
+	from, to := p.Old.ConfigDirectory(), p.New.ConfigDirectory()
 	var source string
+	complete := func() error {
+		p.Source = source
+		return p.Write(h.cfg.DataDir)
+	}
 	err := h.owner.As(func() (err error) {
 		// The incomplete plan tells a repeated run that the directory is pgproxy's.
 		if err := p.Write(h.cfg.DataDir); err != nil {
 			return err
 		}
 		source, err = p.Digest()
-		return errors.Join(err, os.RemoveAll(to), os.MkdirAll(filepath.Dir(to), 0o755), os.MkdirAll(filepath.Dir(p.New.Data), 0o755))
+		if err = errors.Join(err, os.MkdirAll(filepath.Dir(p.New.Data), 0o755)); err != nil {
+			return err
+		}
+		if to == "" {
+			return complete()
+		}
+		return errors.Join(os.RemoveAll(to), os.MkdirAll(filepath.Dir(to), 0o755))
 	})
 	if err != nil {
-		return fmt.Errorf("as the user postgres: %w", err)
+		return fmt.Errorf("as the server's user: %w", err)
+	}
+	if to == "" {
+		return nil
 	}
 	if _, err := execute(h.owner.Command(ctx, "cp", "-aT", from, to)); err != nil {
 		return err
@@ -236,8 +321,7 @@ func (h upgradeHost) copyConfiguration(ctx context.Context, p *pgupgrade.Plan) e
 		if err := p.ConvertFiles(to); err != nil {
 			return err
 		}
-		p.Source = source
-		return p.Write(h.cfg.DataDir)
+		return complete()
 	})
 }
 

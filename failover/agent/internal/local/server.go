@@ -38,6 +38,7 @@ type Server struct {
 	log       *slog.Logger
 	logins    loginlog.Log
 	paths     atomic.Pointer[pgupgrade.Paths] // never nil
+	logPath   atomic.Pointer[string]          // never nil
 	layout    atomic.Pointer[Layout]          // never nil
 	hostStops atomic.Bool                     // see ExpectShutdown
 }
@@ -47,7 +48,7 @@ func New(cfg Config, log *slog.Logger) *Server {
 	s := &Server{cfg: cfg, log: log}
 	s.Conn = &PersistentConn{open: s.openPersistent}
 	s.AutoConf = autoconf.New(s.DataDir, s.Conn, log)
-	s.UsePaths(cfg.Paths)
+	s.UsePaths(cfg.Paths, cfg.LogFile)
 	s.UseLayout(&Layout{})
 	return s
 }
@@ -55,8 +56,14 @@ func New(cfg Config, log *slog.Logger) *Server {
 // Paths returns the data directory, the configuration file and the programs that the server has now.
 func (s *Server) Paths() pgupgrade.Paths { return *s.paths.Load() }
 
-// UsePaths replaces the paths after a major upgrade.
-func (s *Server) UsePaths(p pgupgrade.Paths) { s.paths.Store(&p) }
+// LogFile returns the value that agent.log_file has for the server now.
+func (s *Server) LogFile() string { return *s.logPath.Load() }
+
+// UsePaths replaces the paths and LogFile after a major upgrade.
+func (s *Server) UsePaths(p pgupgrade.Paths, logFile string) {
+	s.logPath.Store(&logFile)
+	s.paths.Store(&p)
+}
 
 // DataDir returns the data directory with symbolic links resolved. The server's processes have this path as
 // their working directory, and a rebuild renames this path.

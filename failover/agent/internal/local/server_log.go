@@ -10,7 +10,7 @@ import (
 // cluster, which is rotated and does not fill the disk of data_dir. The fallback is a file in the agent's
 // directory.
 func (s *Server) logFile() string {
-	log := s.cfg.LogFile
+	log := s.LogFile()
 	if file := s.ConfigFile(); log == "" && isDebianCluster(file) {
 		log = debianLogFile(file)
 	}
