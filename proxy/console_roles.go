@@ -29,7 +29,8 @@ func (u *Upstream) entersConsole(name auth.AccountName) bool {
 // no real database with the console's name. That result grants access only to the console.
 func (u *Upstream) access(ctx context.Context, name auth.AccountName) *auth.Access {
 	if !u.entersConsole(name) {
-		return u.cluster.Connector.AwaitAccess(ctx, func() *auth.Access { return u.cluster.Accounts(ctx, name) })
+		cfg := u.cfg.Load()
+		return u.cluster.Connector.HoldLogin(ctx, name.User, cfg.Hold.Timeout, cfg.Auth.Cache, func() *auth.Access { return u.cluster.Accounts(ctx, name) })
 	}
 	now, current := u.lookUpConsoleRole(ctx, name)
 	if last := u.consoleRoles.get(name.User); !current && last != nil && last.Entry == auth.EntryNoDatabase {

@@ -1,0 +1,45 @@
+package backend
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/proxy/auth"
+)
+
+// HoldLogin returns the result of lookUp for a login of user. While the only server that could look up the role is
+// being moved or restarted, it repeats the lookup for up to limit, as a statement would wait for the primary. A login
+// does not wait if it can use a cached result that is younger than cache.
+func (c *Connector) HoldLogin(ctx context.Context, user string, limit, cache time.Duration, lookUp func() *auth.Access) *auth.Access {
+	var awaited time.Time // when a server was last known to be on its way
+	for began := time.Now(); ; {
+		access := c.AwaitAccess(ctx, lookUp)
+		if access != nil && (!access.Asked.Before(began) || c.Users().Decides(user) || access.Fresh != nil && time.Since(access.Asked) < cache) {
+			return access
+		}
+		if awaitsOnlyServer(c.deps.State(), c.monitor.noTermSince.Load() == nil) {
+			awaited = time.Now()
+		}
+		// The lease on a new primary arrives after the state that names it, and its first lookups can time out.
+		if time.Since(awaited) >= authQueryTimeout || time.Since(began) >= limit {
+			return access
+		}
+		select {
+		case <-time.After(fullServerPause):
+		case <-ctx.Done():
+			return access
+		}
+	}
+}
+
+// awaitsOnlyServer reports whether pgproxy is about to provide a primary, and no standby can run a lookup meanwhile.
+// A server on a DRBD disk also counts while it is down or this member is not leased, because the loss of its host
+// can take the leader away before an operation begins, and a crash begins none.
+func awaitsOnlyServer(s *cluster.State, leased bool) bool {
+	if s.Operation == nil && (!s.OnDisk(s.LastPrimary()) || s.UpPrimary() != nil && leased) {
+		return false
+	}
+	return !slices.ContainsFunc(usable(s), func(b cluster.Backend) bool { return b.Name != s.Primary })
+}

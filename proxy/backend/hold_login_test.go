@@ -1,0 +1,61 @@
+package backend
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
+	"github.com/pgproxy/pgproxy/proxy/auth"
+)
+
+// TestHoldLogin checks how long a login waits if a primary appears after some time, and its lease a moment later.
+func TestHoldLogin(t *testing.T) {
+	const limit, cache, lease = 30 * time.Second, time.Minute, 500 * time.Millisecond
+	disk, down := &diskowner.Disk{Hosts: []string{"h1", "h2"}}, []cluster.Backend{{Name: "h1", Status: cluster.StatusDown}}
+	up := []cluster.Backend{{Name: "h1", Status: cluster.StatusUp, Role: cluster.RolePrimary}}
+	moving := &cluster.State{Former: "h1", Operation: &cluster.Operation{Kind: cluster.Switchover}, Disk: disk}
+	withStandby := *moving
+	withStandby.Backends = []cluster.Backend{{Name: "h3", Status: cluster.StatusUp, Role: cluster.RoleStandby}}
+	for _, c := range []struct {
+		name               string
+		state              *cluster.State
+		cached, back, want time.Duration // cached is the age of a cached result, or 0 if there is none
+	}{
+		{"a move", moving, 0, 20 * time.Second, 20*time.Second + lease},
+		{"a move that takes too long", moving, 0, time.Hour, limit},
+		{"a move, and an expired result", moving, cache, 20 * time.Second, 20*time.Second + lease},
+		{"a move, and a recent result", moving, time.Second, 20 * time.Second, 0},
+		{"a move, and a standby", &withStandby, cache, 20 * time.Second, 0},
+		{"a crash on DRBD", &cluster.State{Primary: "h1", Backends: down, Disk: disk}, 0, time.Second, time.Second + lease},
+		{"no lease on DRBD", &cluster.State{Primary: "h1", Backends: up, Disk: disk}, 0, 9 * time.Second, 9*time.Second + lease},
+		{"an ordinary server is down", &cluster.State{Primary: "h1", Backends: down}, 0, time.Second, 0},
+	} {
+		connector := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			if c.state.UpPrimary() != nil {
+				connector.monitor.noTermSince.Store(new(began.Add(-leaseWait)))
+			}
+			connector.deps.State = func() *cluster.State {
+				if time.Since(began) < c.back {
+					return c.state
+				}
+				return &cluster.State{Primary: "h2"}
+			}
+			connector.HoldLogin(t.Context(), "app", limit, cache, func() *auth.Access {
+				switch {
+				case time.Since(began) >= c.back+lease:
+					return &auth.Access{Asked: time.Now()}
+				case c.cached > 0:
+					return &auth.Access{Asked: began.Add(-c.cached), Fresh: new(auth.Role)}
+				}
+				return nil
+			})
+			if got := time.Since(began); got != c.want {
+				t.Errorf("%s: the login waited for %v, want %v", c.name, got, c.want)
+			}
+		})
+	}
+}
