@@ -532,9 +532,10 @@ unrouted: allow
   # The timeout of a fast shutdown. After it, the shutdown counts as failed, or the agent forces
   # the server to stop if the situation allows that. Range: 1s to 1h.
   #stop_timeout: 30s
-  # The DRBD disk that contains `data_directory`: the DRBD resource, its mount point and its file
-  # system type (docs/drbd.md). Omit this key if the server has an ordinary disk.
-  #storage: {kind: drbd, resource: r0, mount: /var/lib/postgresql, filesystem: ext4}
+  # The DRBD disk that contains `data_directory`: the DRBD resource, its mount point, its file
+  # system type, and mount options such as `noatime` (docs/drbd.md). pgproxy always adds
+  # `nosuid,nodev`. Omit this key if the server has an ordinary disk.
+  #storage: {kind: drbd, resource: r0, mount: /var/lib/postgresql, filesystem: ext4, options: ""}
 
 # The members of the cluster. Without this section, pgproxy runs as a single member.
 #watchdog:

@@ -176,6 +176,9 @@ func (p *pass) whyNoDiskSwitchover(o *cluster.Operation, agents time.Duration) s
 	if p.views[o.Old].down {
 		return o.Old + " is lost"
 	}
+	if users := p.diskReport(p.state.Backend(o.Old)).Users; users != "" {
+		return "other processes use the DRBD disk of " + o.Old + ": " + users + "; end them, and try again"
+	}
 	if why := p.whyRuledOut(p.state.Backend(o.Target)); why != "" || p.timeInPhase() < agents {
 		return why
 	}

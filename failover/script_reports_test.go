@@ -402,6 +402,8 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.RecentlyFull = true
 		case "read-only-disk":
 			l.Storage = "its file system is read-only"
+		case "disk-user":
+			l.Disk = &cluster.LocalDisk{Resource: "r0", State: "UpToDate", Users: value}
 		case "wal-stalled":
 			l.WALStalled = seconds(t, value)
 		case "write-hangs":

@@ -4,11 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"log/slog"
 	"os"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/failover/drbd"
@@ -27,8 +31,8 @@ func newDiskCommand() *cobra.Command {
 		Use:   "disk",
 		Short: "Run the root service that promotes and mounts the DRBD disk",
 		Long: `Run the service that promotes, mounts, unmounts and demotes the DRBD disk in agent.storage. It
-acts only on request of the pgproxy on this host, which does not have the necessary privileges
-itself.
+acts on request of the pgproxy on this host, which does not have the necessary privileges
+itself. When the host shuts down, it also disconnects a disk that the other host owns.
 
 Run it as root, in addition to "pgproxy run", on both hosts of a DRBD disk. The systemd unit
 pgproxy-disk does this. The service refuses to start if a user other than root can modify the
@@ -66,22 +70,45 @@ func (c *diskCommand) Run(ctx context.Context) error {
 	if lacks := storage.LacksInFiles(ctx, drbd.Execute); len(lacks) > 0 {
 		return fmt.Errorf("the DRBD configuration is not safe:\n  %s", strings.Join(lacks, "\n  "))
 	}
+	// The shared log settings do not apply. Their copy belongs to pgproxy's user, who must neither feed input to this
+	// process nor silence its record of what it does as root.
 	log, _ := member.NewLogger(f.Config.Log, os.Stderr)
 	in, err := unixsocket.Listen(ctx, drbd.Socket, 0o600)
 	if err != nil {
 		return err
 	}
-	// The owner of data_dir is the user that pgproxy runs as. Give the socket to that user.
-	info, err := os.Stat(f.Config.DataDir)
-	if err != nil {
-		return fmt.Errorf("find the owner of data_dir: %w", err)
-	}
-	if owner, ok := info.Sys().(*syscall.Stat_t); ok {
-		if err := os.Lchown(drbd.Socket, int(owner.Uid), -1); err != nil {
-			return fmt.Errorf("change the socket's owner to the owner of data_dir: %w", err)
-		}
-	}
 	run := checkBeforeMount(drbd.Execute, storage.Mount, mountPoint)
 	storage.Mount = mountPoint // the kernel lists mounts by their resolved paths
-	return drbd.NewService(storage, run, log).Run(ctx, in)
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return giveSocket(ctx, drbd.Socket, f.Config.DataDir, log) })
+	g.Go(func() error { return drbd.NewService(storage, run, log).Run(ctx, in) })
+	return g.Wait()
+}
+
+// giveSocket gives the socket to the owner of dataDir, which is the user that pgproxy runs as. systemd creates that
+// directory as root when pgproxy first starts, and then changes its owner, so giveSocket waits for another owner.
+func giveSocket(ctx context.Context, socket, dataDir string, log *slog.Logger) error {
+	tick := time.NewTicker(250 * time.Millisecond)
+	defer tick.Stop()
+	for first := true; ; first = false {
+		var dir syscall.Stat_t
+		switch err := syscall.Stat(dataDir, &dir); {
+		case errors.Is(err, fs.ErrNotExist):
+			if first {
+				log.Info("waiting for pgproxy to create its data_dir", "path", dataDir)
+			}
+		case err != nil:
+			return fmt.Errorf("find the owner of data_dir %s: %w", dataDir, err)
+		case dir.Uid != 0:
+			if err := os.Lchown(socket, int(dir.Uid), -1); err != nil {
+				return fmt.Errorf("change the socket's owner to the owner of data_dir: %w", err)
+			}
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+	}
 }

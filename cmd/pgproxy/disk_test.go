@@ -3,10 +3,14 @@ package main
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 // TestOnlyRootWrites checks that pgproxy disk, which runs as root, rejects files that another user could
@@ -89,4 +93,24 @@ func TestMountPointIsCheckedBeforeEachMount(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestDiskServiceStartsBeforeDataDir checks that the socket gets its owner when systemd has created data_dir.
+func TestDiskServiceStartsBeforeDataDir(t *testing.T) {
+	const nobody = 65534
+	if os.Getuid() != 0 {
+		t.Fatal("this test needs root to change the owner of files")
+	}
+	socket, dataDir := t.TempDir(), filepath.Join(t.TempDir(), "state")
+	synctest.Test(t, func(t *testing.T) {
+		done := make(chan error, 1)
+		go func() { done <- giveSocket(t.Context(), socket, dataDir, slog.New(slog.DiscardHandler)) }()
+		time.Sleep(time.Second)
+		err := os.Mkdir(dataDir, 0o700)
+		time.Sleep(time.Second)
+		var got syscall.Stat_t
+		if err = errors.Join(err, os.Chown(dataDir, nobody, -1), <-done, syscall.Stat(socket, &got)); err != nil || got.Uid != nobody {
+			t.Errorf("the socket's owner is %d and the error %v, want %d and none", got.Uid, err, nobody)
+		}
+	})
 }

@@ -71,6 +71,14 @@ func (c Client) ShuttingDown(ctx context.Context) (bool, error) {
 	return a.Shutdown, err
 }
 
+// Users lists the processes that would keep the disk from being unmounted in a switchover, or returns "".
+func (c Client) Users(ctx context.Context) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout+time.Second)
+	defer cancel()
+	a, err := c.roundTrip(ctx, request{Users: true})
+	return a.Users, err
+}
+
 func (c Client) roundTrip(ctx context.Context, q request) (response, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", c.Socket)
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ type Config struct {
 	Resource   string `yaml:"resource"`   // name of the resource in DRBD's configuration
 	Mount      string `yaml:"mount"`      // mount point of the disk
 	Filesystem string `yaml:"filesystem"` // file system type, as passed to mount -t
+	Options    string `yaml:"options"`    // further mount options, as passed to mount -o
 }
 
 // systemDirectories are the directories that must not be used as the mount point of the disk.
@@ -37,6 +37,12 @@ func (c Config) Validate(dataDirectory string, fault func(key, format string, ar
 	}
 	if c.Filesystem == "" || strings.ContainsAny(c.Filesystem, " ,-") {
 		fault("filesystem", "want the type of the file system, such as ext4 or xfs, got %q", c.Filesystem)
+	}
+	for option := range strings.SplitSeq(c.Options, ",") {
+		if slices.Contains([]string{"suid", "dev", "ro"}, option) || strings.ContainsAny(option, " \t\n") {
+			fault("options", "want mount options such as noatime,discard, without spaces, suid, dev or ro, got %q", c.Options)
+			break
+		}
 	}
 	switch below, err := filepath.Rel(c.Mount, dataDirectory); {
 	case !filepath.IsAbs(c.Mount) || slices.Contains(systemDirectories, filepath.Clean(c.Mount)):
@@ -241,7 +247,9 @@ func (d *Device) mount(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = d.run(ctx, "mount", "-t", d.cfg.Filesystem, "-o", "nosuid,nodev", strings.TrimSpace(device), d.cfg.Mount)
+	// The last options override those that an option such as "defaults" implies.
+	options := strings.TrimPrefix(d.cfg.Options+",nosuid,nodev", ",")
+	_, err = d.run(ctx, "mount", "-t", d.cfg.Filesystem, "-o", options, strings.TrimSpace(device), d.cfg.Mount)
 	return err
 }
 
@@ -255,33 +263,13 @@ func (d *Device) unmount(ctx context.Context) error {
 		case err == nil:
 			return nil
 		case time.Since(began) >= busyTimeout:
-			return fmt.Errorf("%w%s", err, processesUsing(d.cfg.Mount))
+			if users := processesUsing(d.cfg.Mount, nil); users != "" {
+				return fmt.Errorf("%w: in use by %s", err, users)
+			}
+			return err
 		}
 		if err := pause(ctx); err != nil {
 			return err
 		}
 	}
-}
-
-// processesUsing returns a suffix for an error message that lists the processes that keep mount busy, or "".
-// It reads only links in /proc, and so never accesses the mounted file system.
-func processesUsing(mount string) string {
-	links, _ := filepath.Glob("/proc/[0-9]*/cwd")
-	files, _ := filepath.Glob("/proc/[0-9]*/fd/*")
-	var names []string
-	seen := make(map[string]bool)
-	for _, link := range append(links, files...) {
-		pid := strings.Split(link, "/")[2]
-		target, err := os.Readlink(link)
-		if err != nil || seen[pid] || target != mount && !strings.HasPrefix(target, mount+"/") {
-			continue
-		}
-		seen[pid] = true
-		name, _ := os.ReadFile("/proc/" + pid + "/comm")
-		names = append(names, fmt.Sprintf("%s (%s)", strings.TrimSpace(string(name)), pid))
-	}
-	if len(names) == 0 {
-		return ""
-	}
-	return ": in use by " + strings.Join(names, ", ")
 }

@@ -39,7 +39,7 @@
 //     Outdated. `adjust` alone attaches the disk of such a peer again.
 //  9. Newer drbd-utils disconnect in an orderly way when the host shuts down. A primary that does so marks
 //     the peer's disk Outdated, as in 8.4. The owner therefore has to move the server before it shuts down
-//     (cmd/pgproxy/stop_disk.go).
+//     (cmd/pgproxy/internal/member/host_shutdown.go).
 //
 // 10. A frozen primary that connects to a newer primary marks its own disk Outdated, and its writes fail.
 //

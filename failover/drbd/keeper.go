@@ -36,6 +36,10 @@ type Deps struct {
 	// Split reports whether the leader has detected a split brain, in which each disk has writes that the
 	// other lacks.
 	Split func() bool
+	// Switchover returns the ID of a switchover that is about to stop the server on this host, or 0. The Keeper
+	// calls Users once for each. Both may be nil.
+	Switchover func() uint64
+	Users      func(ctx context.Context) (string, error)
 
 	Look func(ctx context.Context) (Look, error)
 	// AwaitUnfence blocks until DRBD calls its unfence-peer handler. It may also return earlier, so the
@@ -72,6 +76,13 @@ func (r Report) Usable(record diskowner.Disk, host string) bool {
 type Keeper struct {
 	deps   Deps
 	report atomic.Pointer[Report]
+	users  atomic.Pointer[diskUsers]
+}
+
+// diskUsers is the result of Deps.Users at the beginning of a switchover.
+type diskUsers struct {
+	switchover uint64
+	names      string
 }
 
 // NewKeeper returns a Keeper. The Keeper does nothing until Run is called.
@@ -88,6 +99,31 @@ func (k *Keeper) Report() Report { return *k.report.Load() }
 func (k *Keeper) Usable() bool {
 	record, _ := k.deps.Record()
 	return k.Report().Usable(record, k.deps.Self)
+}
+
+// Users lists the processes that would keep the disk from being unmounted in the given switchover. checked is false
+// if the Keeper has not looked for them yet.
+func (k *Keeper) Users(switchover uint64) (names string, checked bool) {
+	if u := k.users.Load(); u != nil && u.switchover == switchover {
+		return u.names, true
+	}
+	return "", false
+}
+
+// checkUsers looks for other users of the disk when a switchover begins. That is too expensive for every inspection.
+func (k *Keeper) checkUsers(ctx context.Context) {
+	if k.deps.Switchover == nil {
+		return
+	}
+	id := k.deps.Switchover()
+	if _, checked := k.Users(id); id == 0 || checked {
+		return
+	}
+	names, err := k.deps.Users(ctx)
+	if err != nil {
+		k.deps.Logger.Warn("the switchover continues without a check for other processes that use the DRBD disk", "err", err)
+	}
+	k.users.Store(&diskUsers{id, names})
 }
 
 // attempt is the result of the last step with a given action.
@@ -129,6 +165,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	for {
 		// Get the channel before reading Record, so that no change is missed.
 		changed := k.deps.Changed()
+		k.checkUsers(ctx)
 		r.advance(ctx)
 		tick := time.NewTimer(inspectInterval)
 		select {

@@ -26,6 +26,8 @@ const (
 	// stepTimeout limits one step. It is long because `drbdadm primary` waits for a peer that has just
 	// failed, and makes four attempts.
 	stepTimeout = time.Minute
+	// disconnectTimeout limits how long disconnecting DRBD may delay the host's shutdown.
+	disconnectTimeout = 20 * time.Second
 	// fenceTimeout limits a request that the Service answers from memory.
 	fenceTimeout = 2 * time.Second
 	// awaitTimeout limits how long the Service holds a request that waits for DRBD's unfence-peer handler.
@@ -56,6 +58,8 @@ type request struct {
 	Await   bool   `json:"await,omitempty"` // delays the response until the next Unfence request
 	// Shutdown asks whether the host is shutting down.
 	Shutdown bool `json:"shutdown,omitempty"`
+	// Users asks which processes would keep the disk from being unmounted in a switchover.
+	Users bool `json:"users,omitempty"`
 }
 
 type response struct {
@@ -64,11 +68,12 @@ type response struct {
 	Error string `json:"error,omitempty"`
 	Later bool   `json:"later,omitempty"` // true if DRBD refused the step in the current state of the hosts
 
-	Shutdown bool `json:"shutdown,omitempty"` // result of Shutdown: true if the host is shutting down
+	Shutdown bool   `json:"shutdown,omitempty"` // result of Shutdown: true if the host is shutting down
+	Users    string `json:"users,omitempty"`    // result of Users
 }
 
-// Service executes steps on behalf of the pgproxy member on this host. It runs as root and acts only on
-// request.
+// Service executes steps on behalf of the pgproxy member on this host. It runs as root and, except for
+// disconnectAtShutdown, acts only on request.
 type Service struct {
 	device *Device
 	cfg    Config
@@ -95,6 +100,7 @@ func NewService(cfg Config, run Run, log *slog.Logger) *Service {
 // socket.
 func (s *Service) Run(ctx context.Context, in net.Listener) error {
 	defer context.AfterFunc(ctx, func() { in.Close() })()
+	defer s.disconnectAtShutdown(context.WithoutCancel(ctx))
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	slots := make(chan struct{}, maxClients)
@@ -167,6 +173,11 @@ func (s *Service) handle(ctx context.Context, q request) (a response) {
 		}
 	case q.Shutdown:
 		a.Shutdown = s.shuttingDown(ctx)
+	case q.Users:
+		// A shutdown is about to end the processes, and the server must leave the host in any case.
+		if !s.shuttingDown(ctx) {
+			a.Users = processesUsing(s.cfg.Mount, ownPrograms)
+		}
 	default:
 		err = s.Do(ctx, q.Action, q.Alone)
 	}
@@ -194,6 +205,25 @@ func (s *Service) shuttingDown(ctx context.Context) bool {
 	// Ignore the error, because systemctl fails in every state except "running".
 	state, _ := s.device.run(ctx, "systemctl", "is-system-running")
 	return slices.Contains(strings.Split(state, "\n"), "stopping")
+}
+
+// disconnectAtShutdown takes the resource down if this host is shutting down while its peer is the DRBD primary. The
+// peer then continues at once, and would otherwise freeze its writes until it had detected the loss. A primary stays
+// connected, because it would mark the disk of its successor Outdated.
+func (s *Service) disconnectAtShutdown(ctx context.Context) {
+	if !s.shuttingDown(ctx) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, disconnectTimeout)
+	defer cancel()
+	now, err := s.device.status(ctx)
+	if err == nil && now.Role == Secondary && now.PeerRole == Primary && now.PeerDisk == UpToDate {
+		s.log.Info("the host is shutting down: disconnecting DRBD")
+		err = s.device.drbdadm(ctx, "down")
+	}
+	if err != nil {
+		s.log.Warn("DRBD was not disconnected, so writes on the peer may freeze until it detects the shutdown", "err", err)
+	}
 }
 
 // Do executes a step. It returns an error if a step with the same action is still running. Different actions

@@ -7,6 +7,8 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -118,12 +120,80 @@ func TestStrangeRequests(t *testing.T) {
 // grants no other privileges.
 func TestMountGivesNoRights(t *testing.T) {
 	var last string
-	d := NewDevice(testConfig, func(_ context.Context, program string, args ...string) (string, error) {
+	run := func(_ context.Context, program string, args ...string) (string, error) {
 		last = program + " " + strings.Join(args, " ")
 		return "", nil
-	})
-	if err := d.Do(t.Context(), Mount); err != nil || !strings.Contains(last, "-o nosuid,nodev") {
-		t.Errorf("%s: %v", last, err)
+	}
+	for options, want := range map[string]string{"": "-o nosuid,nodev ", "defaults,noatime": "-o defaults,noatime,nosuid,nodev "} {
+		cfg := testConfig
+		cfg.Options = options
+		if err := NewDevice(cfg, run).Do(t.Context(), Mount); err != nil || !strings.Contains(last, want) {
+			t.Errorf("ran %q with the error %v, want %q", last, err, want)
+		}
+	}
+}
+
+// TestServiceDisconnectsAtShutdown checks which host disconnects DRBD when its Service stops.
+func TestServiceDisconnectsAtShutdown(t *testing.T) {
+	for _, c := range []struct {
+		name                string
+		host                int
+		shutdown, diskFails bool
+		want                bool
+	}{
+		{name: "the peer shuts down", host: 1, shutdown: true, want: true},
+		{name: "only the service stops", host: 1},
+		{name: "the owner shuts down", host: 0, shutdown: true},
+		{name: "the owner uses the peer's disk", host: 1, shutdown: true, diskFails: true},
+	} {
+		pair := drbdpair.New()
+		owner := serviceOn(pair.Host(0))
+		if err := errors.Join(owner.Do(t.Context(), Promote, false), owner.Do(t.Context(), Mount, false)); err != nil {
+			t.Fatal(err)
+		}
+		if c.diskFails {
+			pair.Host(0).FailDisk()
+		}
+		pair.Host(c.host).ShuttingDown = c.shutdown
+		t.Run(c.name, func(t *testing.T) { serve(t, serviceOn(pair.Host(c.host))) })
+		l, err := owner.Look(t.Context())
+		if got := l.Connection != Connected; err != nil || got != c.want || !pair.Host(0).Write() {
+			t.Errorf("%s: the owner has %+v, %v; want disconnected = %t, and working writes", c.name, l, err, c.want)
+		}
+	}
+}
+
+// TestUsersOfTheDisk checks that only processes that would outlive the server count as users, and none at a shutdown.
+func TestUsersOfTheDisk(t *testing.T) {
+	h := drbdpair.New().Host(0)
+	s := serviceOn(h)
+	s.cfg.Mount = t.TempDir()
+	server := filepath.Join(t.TempDir(), "postgres")
+	if err := os.Symlink("/bin/sh", server); err != nil {
+		t.Fatal(err)
+	}
+	start := func(program string, args ...string) int {
+		cmd := exec.Command(program, args...)
+		cmd.Dir = s.cfg.Mount
+		in, _ := cmd.StdinPipe()
+		out, _ := cmd.StdoutPipe()
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { in.Close(); _ = cmd.Wait() })
+		// The echo shows that cat is running.
+		_, _ = in.Write([]byte{'x'})
+		_, _ = out.Read(make([]byte, 1))
+		return cmd.Process.Pid
+	}
+	start(server, "-c", "cat; true")
+	want := fmt.Sprintf("cat (%d)", start("cat"))
+	if got := s.handle(t.Context(), request{Users: true}).Users; got != want {
+		t.Errorf("users = %q, want %q", got, want)
+	}
+	h.ShuttingDown = true
+	if got := s.handle(t.Context(), request{Users: true}).Users; got != "" {
+		t.Errorf("at a shutdown, users = %q, want none", got)
 	}
 }
 
@@ -141,6 +211,7 @@ func TestConfigurationNamesItsFaults(t *testing.T) {
 		{Config{Kind: "ceph", Resource: "r0", Mount: "/data", Filesystem: "ext4"}, "/data", `kind: want drbd, got "ceph"`},
 		{Config{Kind: "drbd", Resource: "all", Mount: "/data", Filesystem: "ext4"}, "/data", `resource: want the name of one resource, as in DRBD's configuration, got "all"`},
 		{Config{Kind: "drbd", Resource: "r0", Mount: "/data"}, "/data", `filesystem: want the type of the file system, such as ext4 or xfs, got ""`},
+		{Config{Kind: "drbd", Resource: "r0", Mount: "/data", Filesystem: "xfs", Options: "noatime,suid"}, "/data", `options: want mount options such as noatime,discard, without spaces, suid, dev or ro, got "noatime,suid"`},
 	} {
 		var faults []string
 		c.cfg.Validate(c.dir, func(key, format string, args ...any) {
@@ -153,12 +224,12 @@ func TestConfigurationNamesItsFaults(t *testing.T) {
 }
 
 func TestRequestsAreLimited(t *testing.T) {
-	c := serve(t, NewService(testConfig, nil, slog.New(slog.DiscardHandler)))
+	c := serve(t, serviceOn(drbdpair.New().Host(0)))
 	if _, err := c.MayGoAlone(t.Context(), strings.Repeat("r", maxRequest)); err == nil || !strings.Contains(err.Error(), "longer than 4096 bytes") {
 		t.Errorf("a long request: %v", err)
 	}
 
-	c = serve(t, NewService(testConfig, nil, slog.New(slog.DiscardHandler)))
+	c = serve(t, serviceOn(drbdpair.New().Host(0)))
 	var conn net.Conn
 	for i := range maxClients + 1 {
 		var err error

@@ -34,6 +34,8 @@ type LocalDisk struct {
 	Generations []uint64 `json:"generations,omitempty"`
 	Ahead       uint64   `json:"ahead,omitempty"`
 	Trouble     string   `json:"trouble,omitempty"` // error that needs an operator's attention; empty if there is none
+	// Users names the processes that would keep the disk from being unmounted. It is set only during a switchover.
+	Users string `json:"users,omitempty"`
 }
 
 // String describes the replication state of the disk on the DRBD host that does not run the server.

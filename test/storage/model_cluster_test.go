@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -41,6 +42,8 @@ type modelCluster struct {
 	pair  *drbdpair.Pair
 	disk  string            // the directory that both hosts mount
 	files map[string]string // the original pgproxy.yaml from package rig, by host
+	// mountTime is the time.Duration for which a mount is delayed.
+	mountTime atomic.Int64
 }
 
 // startModelCluster starts the two DRBD hosts and a third host. The third host runs a streaming standby if
@@ -83,11 +86,14 @@ func startModelHosts(t *testing.T, o rig.Options) *modelCluster {
 		for _, h := range s.hosts() {
 			_ = syscall.Unmount(mountOf(h), syscall.MNT_DETACH)
 		}
+		_ = syscall.Unmount(s.disk, syscall.MNT_DETACH)
 		_ = os.RemoveAll(dir)
 	})
 	h1, h2 := c.Hosts[0], c.Hosts[1]
 	data := filepath.Join(s.disk, "pg")
-	s.must(os.Mkdir(s.disk, 0o755), os.Rename(h1.DataDir, data), os.RemoveAll(h2.DataDir))
+	// The disk is a file system of its own, so that a test can fill it.
+	s.must(os.Mkdir(s.disk, 0o755), syscall.Mount("disk", s.disk, "tmpfs", 0, "size=512M,mode=755"))
+	s.must(exec.Command("mv", h1.DataDir, data).Run(), os.RemoveAll(h2.DataDir))
 	owner, err := os.Stat(data)
 	s.must(err)
 	s.must(os.Chown(s.disk, int(owner.Sys().(*syscall.Stat_t).Uid), -1))
@@ -190,6 +196,9 @@ func (s *modelCluster) serve(n int, h *rig.Host) {
 
 // run executes a program in the DRBD model and applies its effects, such as a mount, to the test machine.
 func (s *modelCluster) run(n int, h *rig.Host, program string, args ...string) (string, error) {
+	if program == "mount" {
+		time.Sleep(time.Duration(s.mountTime.Load()))
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	host := s.pair.Host(n)

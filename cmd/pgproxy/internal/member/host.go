@@ -31,7 +31,7 @@ func (m *member) completeReport(r *cluster.Report) {
 	if m.agent != nil {
 		r.HBAFault, r.EarlierSetUp = m.block.findings()
 		r.Local = m.agent.Local()
-		r.Local.Disk = m.localDisk()
+		m.addDisk(r.Local)
 	}
 	if m.server != nil {
 		if _, last := m.server.LoopStall(); !last.IsZero() {

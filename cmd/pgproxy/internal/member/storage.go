@@ -40,7 +40,13 @@ func (m *member) newKeeper() *drbd.Keeper {
 			}
 			return *s.Disk, s.Epoch
 		},
-		Changed: m.main.watchdog.Changed, Look: service.Look, AwaitUnfence: service.AwaitUnfence, Do: service.Do,
+		Changed: m.main.watchdog.Changed, Look: service.Look, AwaitUnfence: service.AwaitUnfence, Do: service.Do, Users: service.Users,
+		Switchover: func() uint64 {
+			if o := m.main.watchdog.State().Operation; o != nil && o.Old == self && o.Phase == cluster.PhaseCheckpoint {
+				return o.ID
+			}
+			return 0
+		},
 		Split: func() bool {
 			return slices.ContainsFunc(m.caughtUpState().Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemSplitBrain })
 		},
@@ -54,15 +60,17 @@ func (m *member) newKeeper() *drbd.Keeper {
 	})
 }
 
-// localDisk returns the state of this host's DRBD disk for the member's report, or nil if there is no such
-// disk.
-func (m *member) localDisk() *cluster.LocalDisk {
+// addDisk adds the state of this host's DRBD disk, if it has one, to the agent's report.
+func (m *member) addDisk(l *cluster.Local) {
 	if m.keeper == nil {
-		return nil
+		return
 	}
 	r := m.keeper.Report()
-	return &cluster.LocalDisk{
+	users, checked := m.keeper.Users(l.Operation)
+	l.Disk = &cluster.LocalDisk{
 		Resource: r.Resource, State: string(r.Disk), Connected: r.Connection == drbd.Connected, Synced: r.Synced,
-		Generations: r.Generations, Ahead: r.Ahead, Trouble: r.Trouble,
+		Generations: r.Generations, Ahead: r.Ahead, Trouble: r.Trouble, Users: users,
 	}
+	// The leader continues a switchover when it learns of the checkpoint, so it must know the users by then.
+	l.Flushed = l.Flushed && checked
 }

@@ -1,0 +1,62 @@
+package drbd
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// ownPrograms are the programs that release the disk in a switchover, together with their child processes.
+var ownPrograms = []string{"postgres", "postmaster", "pgproxy"}
+
+// maxNamed limits the number of processes that processesUsing names.
+const maxNamed = 10
+
+// processesUsing lists the processes that keep mount busy, or returns "" if there are none. It leaves out the
+// programs in except and their descendants. It reads only /proc, and so never accesses the mounted file system.
+func processesUsing(mount string, except []string) string {
+	inMount := func(link string) bool {
+		target, err := os.Readlink(link)
+		return err == nil && (target == mount || strings.HasPrefix(target, mount+"/"))
+	}
+	var names []string
+	dirs, _ := filepath.Glob("/proc/[0-9]*")
+	for _, dir := range dirs {
+		pid := filepath.Base(dir)
+		if descendsFrom(pid, except) {
+			continue
+		}
+		links, _ := filepath.Glob(dir + "/fd/*")
+		if !slices.ContainsFunc(append(links, dir+"/cwd", dir+"/exe"), inMount) {
+			continue
+		}
+		if name, _ := nameAndParent(pid); name != "" && len(names) < maxNamed {
+			names = append(names, fmt.Sprintf("%s (%s)", name, pid))
+		}
+	}
+	return strings.Join(names, ", ")
+}
+
+// descendsFrom reports whether a process or one of its ancestors runs one of the programs.
+func descendsFrom(pid string, programs []string) bool {
+	for name := ""; pid != ""; {
+		if name, pid = nameAndParent(pid); slices.Contains(programs, name) {
+			return true
+		}
+	}
+	return false
+}
+
+// nameAndParent returns the name of a process and the ID of its parent. Both are "" if there is no such process.
+func nameAndParent(pid string) (name, parent string) {
+	stat, _ := os.ReadFile("/proc/" + pid + "/stat")
+	// The format is "PID (NAME) STATE PARENT ...", and the name may contain parentheses.
+	_, text, _ := strings.Cut(string(stat), "(")
+	end := strings.LastIndex(text, ")")
+	if fields := strings.Fields(text[end+1:]); end >= 0 && len(fields) > 1 {
+		return text[:end], fields[1]
+	}
+	return "", ""
+}
