@@ -94,12 +94,7 @@ func startServer(t *testing.T, state string) *cluster {
 			t.Fatal(err)
 		}
 	}
-	dir, err := os.MkdirTemp("/dev/shm", "pgproxy-witness-")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	c := &cluster{machines: startMachines(t), built: built, dir: dir, state: state}
+	c := &cluster{machines: startMachines(t), built: built, dir: witnessDir(t), state: state}
 	for _, path := range []string{built.Proxy, built.PCP} {
 		program, err := os.ReadFile(path)
 		if err != nil {
@@ -128,29 +123,13 @@ func startServer(t *testing.T, state string) *cluster {
 
 // startMembers starts pgproxy on both machines and on the witness.
 func (c *cluster) startMembers() {
-	t, built := c.t, c.built
+	t := c.t
 	for _, h := range []string{"h1", "h2"} {
 		c.startMember(h)
 	}
-	for name, text := range map[string]string{
+	startWitness(t, c.built.Proxy, c.dir, map[string]string{
 		"pgproxy.yaml": strings.Replace(fmt.Sprintf(memberFile, "witness", c.dir, "10.88.0.3", c.dir), "auth:", "#auth:", 1), "secret": c.secret,
-	} {
-		if err := os.WriteFile(filepath.Join(c.dir, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	log, err := os.Create(filepath.Join(c.dir, "log"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	// The loop restarts the witness as systemd would. On a busy machine, a leader exits if it cannot write
-	// its Raft log in time.
-	witness := exec.Command("ip", "netns", "exec", "dk-witness", "sh", "-c", `while :; do "$0" run -c "$1"; sleep 0.5; done`,
-		built.Proxy, filepath.Join(c.dir, "pgproxy.yaml"))
-	witness.Stdout, witness.Stderr, witness.SysProcAttr = log, log, &syscall.SysProcAttr{Setpgid: true}
-	if err := witness.Start(); err != nil {
-		t.Fatal(err)
-	}
+	})
 	t.Cleanup(func() {
 		if t.Failed() {
 			for _, h := range []string{"h1", "h2"} {
@@ -159,6 +138,39 @@ func (c *cluster) startMembers() {
 			}
 		}
 		t.Logf("%s", c.pcp("events"))
+	})
+}
+
+// witnessDir returns a directory in memory for the witness's files.
+func witnessDir(t *testing.T) string {
+	dir, err := os.MkdirTemp("/dev/shm", "pgproxy-witness-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return dir
+}
+
+// startWitness writes the files into dir, and runs program with the file pgproxy.yaml until the test ends.
+func startWitness(t *testing.T, program, dir string, files map[string]string) {
+	for name, text := range files {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	log, err := os.Create(filepath.Join(dir, "log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The loop restarts the witness as systemd would. On a busy machine, a leader exits if it cannot write
+	// its Raft log in time.
+	witness := exec.Command("ip", "netns", "exec", "dk-witness", "sh", "-c", `while :; do "$0" run -c "$1"; sleep 0.5; done`,
+		program, filepath.Join(dir, "pgproxy.yaml"))
+	witness.Stdout, witness.Stderr, witness.SysProcAttr = log, log, &syscall.SysProcAttr{Setpgid: true}
+	if err := witness.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
 		_ = syscall.Kill(-witness.Process.Pid, syscall.SIGKILL)
 		_ = witness.Wait()
 		log.Close()
@@ -264,8 +276,12 @@ func (c *cluster) pcp(command ...string) string {
 
 // connect connects to the virtual IP from the clients' network namespace.
 func connect(ctx context.Context) (*pgx.Conn, error) {
-	cfg, err := pgx.ParseConfig("host=10.88.0.100 port=9999 user=postgres dbname=postgres sslmode=disable connect_timeout=60 " +
-		"client_encoding=UTF8 default_query_exec_mode=simple_protocol")
+	return connectTo(ctx, "host=10.88.0.100 port=9999 user=postgres dbname=postgres")
+}
+
+// connectTo is like connect for the address and the role in a connection string.
+func connectTo(ctx context.Context, target string) (*pgx.Conn, error) {
+	cfg, err := pgx.ParseConfig(target + " sslmode=disable connect_timeout=60 client_encoding=UTF8 default_query_exec_mode=simple_protocol")
 	if err != nil {
 		return nil, err
 	}

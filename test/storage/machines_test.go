@@ -18,23 +18,36 @@ import (
 type machines struct {
 	t     *testing.T
 	build string
+	env   []string // additional environment of run.sh
 }
 
-// startMachines builds and boots both virtual machines, and connects their disks in a synchronized state.
-func startMachines(t *testing.T) *machines {
+// bootMachines builds and boots both virtual machines. They run a whole Debian if systemd is true, and BusyBox otherwise.
+func bootMachines(t *testing.T, systemd bool) *machines {
 	t.Helper()
-	suitelock.Hold(t)
 	build, err := filepath.Abs("../../bin/storage")
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := &machines{t, build}
-	if out, err := exec.Command("pair/build.sh", build).CombinedOutput(); err != nil {
-		t.Fatalf("build the machines: %v\n%s", err, out)
+	suitelock.Hold(t)
+	m, scripts := &machines{t: t, build: build}, []string{"pair/build.sh"}
+	if systemd {
+		m.env, scripts = []string{"IMAGE=" + build + "/debian.img", "DISK=512M", "MEMORY=1G"}, append(scripts, "pair/debian.sh")
+	}
+	for _, script := range scripts {
+		if out, err := exec.Command(script, build).CombinedOutput(); err != nil {
+			t.Fatalf("build the machines: %v\n%s", err, out)
+		}
 	}
 	m.lab("down")
 	t.Cleanup(func() { m.lab("down") })
 	m.lab("up")
+	return m
+}
+
+// startMachines boots the machines with BusyBox, and connects their disks in a synchronized state.
+func startMachines(t *testing.T) *machines {
+	t.Helper()
+	m := bootMachines(t, false)
 	for _, h := range []string{"h1", "h2"} {
 		m.must(h, "drbdadm create-md --force r0 >/dev/null 2>&1 && drbdadm up r0")
 	}
@@ -54,7 +67,7 @@ func (m *machines) lab(args ...string) {
 
 func (m *machines) script(args ...string) (string, error) {
 	cmd := exec.Command("pair/run.sh", args...)
-	cmd.Env = append(os.Environ(), "BUILD="+m.build)
+	cmd.Env = append(append(os.Environ(), "BUILD="+m.build), m.env...)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	cmd.WaitDelay = time.Second // background processes of the script keep its output open

@@ -24,51 +24,13 @@ func TestRealTakeover(t *testing.T) {
 	w.Finish(0)
 }
 
-// fromPacemaker follows steps 1 to 9 of the manual's migration of a DRBD cluster from Pacemaker. The machines
-// have neither Pacemaker nor systemd, so the starting point is a running server and a DRBD configuration as
-// Pacemaker would use it.
-func fromPacemaker(t *testing.T) *cluster {
-	c := startServer(t, "/run/state")
-	const check = `su postgres -c "GODEBUG=cpu.all=off pgproxy check -c /etc/pgproxy/pgproxy.yaml" 2>&1`
-	hosts := []string{"h1", "h2"}
-	for _, h := range hosts {
-		c.must(h, `cp /etc/drbd.conf /run/drbd.conf &&
-			sed -i -e 's/resource-and-stonith/resource-only/' -e 's,/bin/pgproxy \(.*-peer\),/usr/lib/drbd/crm-\1.sh,' \
-				-e '/^global/a common { net { after-sb-0pri discard-zero-changes; } }' /etc/drbd.conf && drbdadm adjust r0`)
-		c.install(h) // step 1
-	}
-	out, code := c.run("h1", check)
-	for _, line := range []string{
-		"fencing resource-and-stonith;", `fence-peer "/usr/bin/pgproxy fence-peer";`, `unfence-peer "/usr/bin/pgproxy unfence-peer";`, "after-sb-0pri disconnect;",
-	} {
-		if code == 0 || !strings.Contains(out, line) {
-			t.Errorf("check ends with %d, and is to ask for %s\n%s", code, line, out)
-		}
-	}
-	c.until("h1", `[ "$(drbdadm status r0 | grep -c disk:UpToDate)" = 2 ]`) // step 2
-	c.must("h1", `su postgres -c "pg_ctl -D /data/pg stop -m fast"`)        // step 4
-	c.until("h1", "umount /data")
-	c.must("h1", "drbdadm secondary r0")
-	for _, h := range hosts {
-		c.must(h, "cp /run/drbd.conf /etc/drbd.conf && drbdadm adjust r0") // step 5
-	}
-	c.must("h1", "drbdadm primary r0 && mount /dev/drbd0 /data && "+startPostgres) // step 6
-	for _, h := range hosts {
-		if out, code := c.run(h, check); code != 0 { // step 7
-			t.Errorf("check ends with %d on %s:\n%s", code, h, out)
-		}
-	}
-	c.startMembers()           // step 8
-	c.awaitPrimary("h1", true) // step 9
-	return c
-}
-
 // TestRealDisk runs failures like those of TestOneServerOnTwoHosts on real DRBD, which also shows whether the
 // acknowledged rows are really on the disk. With -v it prints each time without writes, and the events and
 // disk steps during that time.
 func TestRealDisk(t *testing.T) {
 	pgtest.Long(t)
-	c := fromPacemaker(t)
+	c := startCluster(t, "/run/state")
+	c.awaitPrimary("h1", true)
 	w := write(t, connect)
 	awaitWrite(t, w)
 	// strike injects a fault and waits until writes resume with the primary on host.

@@ -14,6 +14,7 @@
 # The switch is a bridge in the namespace dk-switch. h1 and h2 are attached through tap devices (10.88.0.1 and .2); witness
 # and client are network namespaces attached through veth devices (.3 and .4), so their programs are ordinary processes.
 # A second bridge (10.99.0.0/24) only carries the commands to the machines, and is never cut. BUILD is the directory of build.sh.
+# If IMAGE names the file of debian.sh, the machines boot copies of it with systemd.
 set -euo pipefail
 b=$BUILD
 run=$b/run
@@ -56,6 +57,8 @@ network() {
 start() { # MACHINE
 	local n
 	n=$(number "$1")
+	local root=(root=/dev/root rootfstype=hostfs "rootflags=$b/root" ro init=/init)
+	[ -z "${IMAGE:-}" ] || root=("ubdc=$store/dk-$1.root" root=/dev/ubdc rw init=/lib/systemd/systemd "systemd.hostname=$1")
 	mkdir -p "$groups/dk-$1"
 	# Each machine has its own cgroup, so that it can be frozen and killed as a whole. The processes of a User-mode
 	# Linux machine are traced processes of this host, and they keep running if only its kernel is killed.
@@ -67,8 +70,8 @@ start() { # MACHINE
 		# ip netns exec creates a private mount namespace, in which the user nobody is given access to /dev/net/tun.
 		exec ip netns exec dk-switch sh -c 'mount --bind "$0" /dev/net/tun && exec "$@"' "$run/tun" \
 			setpriv --reuid nobody --regid nogroup --clear-groups env "LD_PRELOAD=$b/xstate.so" \
-			"$b/uml/usr/bin/linux.uml" "mem=$memory" "umid=dk-$1" root=/dev/root rootfstype=hostfs \
-			"rootflags=$b/root" ro init=/init "ubda=$store/dk-$1.disk" "ubdb=$store/dk-$1.state" \
+			"$b/uml/usr/bin/linux.uml" "mem=$memory" "umid=dk-$1" "${root[@]}" \
+			"ubda=$store/dk-$1.disk" "ubdb=$store/dk-$1.state" \
 			"vec0:transport=tap,ifname=$1-cluster,depth=128,gro=1" "vec1:transport=tap,ifname=$1-control,depth=128,gro=1" \
 			"host=$1" "number=$n" con=null con0=null,fd:1 ssl=null quiet
 	) </dev/null >>"$run/$1.log" 2>&1 &
@@ -103,8 +106,9 @@ up)
 	[ ! -e "$run" ] || { echo "it runs already; ./run.sh down ends it" >&2; exit 1; }
 	mkdir -p "$run"/{h1,h2}
 	for h in h1 h2; do truncate -s "$disk" "$store/dk-$h.disk"; truncate -s 32M "$store/dk-$h.state"; done
+	[ -z "${IMAGE:-}" ] || for h in h1 h2; do cp --sparse=always "$IMAGE" "$store/dk-$h.root"; done
 	mknod -m 666 "$run/tun" c 10 200
-	chown -R nobody "$run" "$store"/dk-h[12].{disk,state}
+	chown -R nobody "$run" "$store"/dk-h[12].*
 	network
 	start h1
 	start h2
@@ -126,7 +130,7 @@ start) start "$2"; await "$2" ;;
 down)
 	for h in h1 h2; do kill_machine $h || :; done
 	for n in switch witness client; do ip netns del dk-$n 2>/dev/null || :; done
-	rm -rf "$run" "$store"/dk-h[12].{disk,state}
+	rm -rf "$run" "$store"/dk-h[12].{disk,state,root}
 	;;
 *) sed -n '2,/^set /s/^# \{0,1\}//p' "$0"; exit 2 ;;
 esac
