@@ -107,7 +107,7 @@ part-storage: build deps-test deps-failover
 	$(GOTEST) -timeout 40m ./test/storage -skip '^TestReal'
 
 # The virtual machines need all CPUs.
-part-drbd: build deps-test deps-failover
+part-drbd: build deps-test deps-failover packages-deps
 	$(GOTEST) -timeout 40m ./test/storage -run '^TestReal'
 
 part-chaos:
