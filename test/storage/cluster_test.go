@@ -94,7 +94,7 @@ func startServer(t *testing.T, state string) *cluster {
 			t.Fatal(err)
 		}
 	}
-	c := &cluster{machines: startMachines(t), built: built, dir: witnessDir(t), state: state}
+	c := &cluster{machines: startMachines(t), built: built, dir: memoryDir(t), state: state}
 	for _, path := range []string{built.Proxy, built.PCP} {
 		program, err := os.ReadFile(path)
 		if err != nil {
@@ -141,9 +141,9 @@ func (c *cluster) startMembers() {
 	})
 }
 
-// witnessDir returns a directory in memory for the witness's files.
-func witnessDir(t *testing.T) string {
-	dir, err := os.MkdirTemp("/dev/shm", "pgproxy-witness-")
+// memoryDir returns a temporary directory in memory.
+func memoryDir(t *testing.T) string {
+	dir, err := os.MkdirTemp("/dev/shm", "pgproxy-storage-")
 	if err != nil {
 		t.Fatal(err)
 	}

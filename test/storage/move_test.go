@@ -34,6 +34,10 @@ func TestMoveWithUsersAndLogins(t *testing.T) {
 	s.must(user.Process.Kill())
 	_ = user.Wait() // reports the signal
 
+	// No member has cached a new role.
+	login := s.ClientConfig(s.VIP, rig.ProxyPort, time.Minute)
+	login.User = "newcomer"
+	s.must(s.Hosts[0].Exec(t.Context(), fmt.Sprintf("CREATE ROLE newcomer LOGIN PASSWORD '%s'", login.Password)))
 	s.mountTime.Store(int64(3 * time.Second))
 	moved := make(chan error, 1)
 	go func() {
@@ -41,7 +45,7 @@ func TestMoveWithUsersAndLogins(t *testing.T) {
 		moved <- err
 	}()
 	await.True(t, "the server has stopped", func() bool { return !s.Hosts[0].ServerRuns() })
-	conn, err := pgx.ConnectConfig(t.Context(), s.ClientConfig(s.VIP, rig.ProxyPort, time.Minute))
+	conn, err := pgx.ConnectConfig(t.Context(), login)
 	if err != nil {
 		t.Fatalf("the first login of a role during a move: %v, want success", err)
 	}

@@ -61,13 +61,16 @@ func openPage(t *testing.T, except ...string) *page {
 			t.Fatal(err)
 		}
 	}
-	p.machines = bootMachines(t, true)
-	share := filepath.Join(p.build, "run")
+	share := memoryDir(t)
+	if err := os.Chmod(share, 0o755); err != nil { // the machines run as the user nobody
+		t.Fatal(err)
+	}
 	pack := exec.Command("../../scripts/package.sh", "1.0.0", runtime.GOARCH, filepath.Dir(p.program), share)
 	pack.Env = append(os.Environ(), "FORMATS=deb", "SOURCE_DATE_EPOCH=1767225600")
 	if out, err := pack.CombinedOutput(); err != nil {
 		t.Fatalf("make the package: %v\n%s", err, out)
 	}
+	p.machines = bootMachines(t, true)
 	t.Cleanup(func() {
 		if t.Failed() {
 			for _, h := range bothHosts {
@@ -158,7 +161,7 @@ func fileOf(file, name, address string) string {
 
 // startWitness runs the witness on the test's own host, where it needs other paths.
 func (p *page) startWitness(file string) {
-	dir := witnessDir(p.t)
+	dir := memoryDir(p.t)
 	file, _, _ = strings.Cut(fileOf(file, "w", "10.88.0.3"), "vip:")
 	startWitness(p.t, p.program, dir, map[string]string{
 		"pgproxy.yaml":     strings.ReplaceAll(file+"data_dir: /etc/pgproxy/state\npcp: {unix_socket: /etc/pgproxy/pcp.sock}\n", "/etc/pgproxy", dir),
