@@ -273,6 +273,8 @@ func drawCommand(t *rapid.T, s *State) Command {
 				}
 			}
 		}
+	case KindDowngrade:
+		c.Due = rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b", "c"}), 1, 3).Draw(t, "with old data")
 	case KindRestart, KindRestartStandby:
 		c.Off = rapid.Bool().Draw(t, "off")
 	case KindAdvance:

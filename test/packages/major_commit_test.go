@@ -105,7 +105,7 @@ const slowBackups = `cd /usr/lib/postgresql; real=$(realpath 17); rm 17; cp -as 
 	chmod 755 17/bin/pg_basebackup; echo --max-rate=32k >/var/lib/postgresql/slow`
 
 // TestMajorReturn loses the primary's host while the first standby is being rebuilt, and follows the manual back to the
-// old version. A second upgrade then succeeds.
+// old version. A second upgrade then succeeds, but has to give up the old version's last WAL.
 func TestMajorReturn(t *testing.T) {
 	pgtest.Long(t)
 	s := newArchivingSite(t)
@@ -115,7 +115,7 @@ func TestMajorReturn(t *testing.T) {
 	h1.run("pgproxy config set failover.synchronous=strict")
 	h1.sql("app", "INSERT INTO log VALUES ('before')")
 	h2.follow("", slowBackups)
-	s.prepare(17, "--set archive_command='"+archiveTo("/tmp/17")+"'")
+	s.prepare(17, "--before-archiving true --set archive_command='"+archiveTo("/tmp/17")+"'")
 	s.awaitHealthy()
 	out, _ := s.upgrade("h3", "17 --suspend-strict", func(line string) bool { return !strings.Contains(line, "rebuild: 0%") })
 	s.contains("the output", out, "Rebuild h2 from it, which restores failover", "Each standby must copy about", "rebuild: 0%")
@@ -158,7 +158,12 @@ func TestMajorReturn(t *testing.T) {
 	t.Logf("pgproxy events:\n%s", h3.run("pgproxy events; pgproxy history"))
 
 	h2.run("rm /var/lib/postgresql/slow")
-	out, err := s.upgrade("h3", "17 --suspend-strict", nil)
+	out, err := s.upgrade("h3", "17 --suspend-strict", func(line string) bool {
+		if strings.Contains(line, converts) {
+			h2.run("chmod 500 /tmp/15")
+		}
+		return true
+	})
 	if t.Logf("the second upgrade:\n%s", out); err != nil {
 		t.Fatal(err)
 	}
@@ -171,6 +176,8 @@ func TestMajorReturn(t *testing.T) {
 	}
 	s.version = 17
 	s.awaitStreaming()
+	s.refuseFinish(h2, "--lose-wal")
+	h2.run("pgproxy upgrade finish --lose-wal --yes")
 	h2.awaitArchived("/tmp/17")
 	s.finish()
 }
