@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -107,13 +108,17 @@ func TestTransactionTimeout(t *testing.T) {
 	}
 	const sleep = "/* pgproxy: standby */ SELECT pg_sleep(1.5); "
 	for _, begin := range []string{
-		"BEGIN; SET LOCAL transaction_timeout = '2s'; ",
-		"SET transaction_timeout = '2s'; BEGIN; SET LOCAL work_mem = 999; ",
-		"SET transaction_timeout = '2s'; BEGIN READ ONLY; ",
+		"BEGIN; SET LOCAL transaction_timeout = '2s'; " + sleep,
+		"SET transaction_timeout = '2s'; BEGIN; SET LOCAL work_mem = 999; " + sleep,
+		"SET transaction_timeout = '2s'; BEGIN READ ONLY; " + sleep,
+		"SET transaction_timeout = '2s'; BEGIN; idle; ",
+		"SET transaction_timeout = '2s'; BEGIN READ ONLY; " + setTenant + "; idle; ",
 	} {
 		conn := connect(t, p)
-		for sql := range strings.SplitSeq(begin+sleep+"SELECT count(*) FROM pg_class; SELECT pg_sleep(0.6); COMMIT", "; ") {
-			if err = conn.Exec(t.Context(), sql).Close(); err != nil {
+		for sql := range strings.SplitSeq(begin+"SELECT count(*) FROM pg_class; SELECT pg_sleep(0.6); COMMIT", "; ") {
+			if sql == "idle" {
+				time.Sleep(1500 * time.Millisecond) // the transaction ages before its first result
+			} else if err = conn.Exec(t.Context(), sql).Close(); err != nil {
 				break
 			}
 		}
