@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 )
@@ -73,7 +74,11 @@ func (s *Server) layoutDropIn() dropIn {
 	// A boot empties /run. The packages create their directory again, but the operator's disabled unit does not.
 	packaged := len(glob("/", "usr/lib/tmpfiles.d/postgresql*.conf")) > 0
 	for _, dir := range slices.Compact(append([]string{s.SocketDirectory}, s.sockets...)) {
-		if below := strings.TrimPrefix(filepath.Clean(dir), "/var"); strings.HasPrefix(below, "/run/") && (!packaged || below != "/run/postgresql") {
+		dir = strings.TrimPrefix(filepath.Clean(dir), "/var")
+		// The server's user chooses the setting, so root creates only a directory that this user has been given before.
+		var stat syscall.Stat_t
+		given := slices.Contains(s.runtime, filepath.Base(dir)) || syscall.Lstat(dir, &stat) == nil && int(stat.Uid) == s.Owner.UID
+		if filepath.Dir(dir) == "/run" && given && (!packaged || dir != "/run/postgresql") {
 			text += `ExecStartPre=+/bin/sh -c 'test -d "$$0" || install -d -o "$$1" "$$0"' ` + unitWord(dir) + " " + s.User + "\n"
 			purposes = append(purposes, "create "+dir)
 		}

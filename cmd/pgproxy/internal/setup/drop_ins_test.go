@@ -25,10 +25,10 @@ func TestLayoutDropIn(t *testing.T) {
 	if d := (&Server{User: "postgres", Unit: "postgresql-17.service", SocketDirectory: "/tmp"}).layoutDropIn(); d != (dropIn{}) {
 		t.Errorf("layoutDropIn for a package = %q, want none", d)
 	}
-	d := (&Server{User: "dbadmin", Unit: "engine.service", SocketDirectory: "/tmp", sockets: []string{"/tmp", "/run/engine"}}).layoutDropIn()
+	d := (&Server{User: "dbadmin", Unit: "engine.service", SocketDirectory: "/tmp", sockets: []string{"/tmp", "/run/engine", "/run/tmpfiles.d"}, runtime: []string{"engine"}, Owner: Owner{UID: 4711}}).layoutDropIn()
 	for _, want := range []string{"\nAfter=engine.service\n[Service]\nUser=dbadmin\nGroup=\n", `' "/run/engine" dbadmin` + "\n"} {
-		if !strings.Contains(d.text, want) || strings.Contains(d.text, "/tmp") {
-			t.Errorf("layoutDropIn = %q, want it to contain %q and not /tmp", d.text, want)
+		if !strings.Contains(d.text, want) || strings.Count(d.text, "ExecStartPre") != 1 {
+			t.Errorf("layoutDropIn = %q, want it to contain %q and no other directory", d.text, want)
 		}
 	}
 }

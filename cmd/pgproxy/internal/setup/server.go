@@ -34,8 +34,16 @@ type Server struct {
 	Owner           Owner  // the IDs of User
 	Superuser       string // role with which User logs in through the socket
 
-	otherUnits []string // further units that could start the server
-	sockets    []string // unix_socket_directories in the configuration files
+	otherUnits []string   // further units that could start the server
+	runtime    []string   // RuntimeDirectory of Unit
+	usual      usualStart // applies to a start without a unit
+	sockets    []string   // unix_socket_directories in the configuration files
+}
+
+// A usualStart is the environment and the options that the agent has recorded for the server.
+type usualStart struct {
+	Environment []string `json:"environment"`
+	Options     []string `json:"options"`
 }
 
 // Connect returns the value of agent.connect for the server.
@@ -138,7 +146,11 @@ func (s *Server) Start(ctx context.Context) (err error) {
 		// The unit can be active although its server has stopped.
 		err = during(ctx, "systemd is starting "+s.Unit, func() error { _, err := Systemctl(ctx, "restart", s.Unit); return err })
 	case !s.Running(ctx):
-		_, err = s.Program(ctx, "pg_ctl", "start", "-D", s.DataDirectory, "-W", "-o", s.startOptions(ctx), "-l", s.startLog())
+		cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "pg_ctl"), "start", "-D", s.DataDirectory, "-W", "-o", s.startOptions(ctx), "-l", s.startLog())
+		if len(s.usual.Environment) > 0 {
+			cmd.Env = s.usual.Environment
+		}
+		_, err = execute(cmd)
 	}
 	if err != nil {
 		return err
@@ -155,6 +167,9 @@ func (s *Server) startOptions(ctx context.Context) string {
 	}
 	if !slices.ContainsFunc(s.sockets, func(dir string) bool { return pgproc.SameFile(dir, s.SocketDirectory) }) {
 		options += " -k " + shellquote.Word(s.SocketDirectory)
+	}
+	for _, option := range s.usual.Options {
+		options += " " + shellquote.Word(option)
 	}
 	return options
 }

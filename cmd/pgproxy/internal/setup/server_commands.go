@@ -3,6 +3,7 @@ package setup
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -62,6 +63,21 @@ func (l LocalServer) Start(ctx context.Context, out io.Writer) error {
 	if !has("PG_VERSION") {
 		return fmt.Errorf("%s has no database cluster", l.DataDirectory)
 	}
+	agentFile := func(name string) string { return filepath.Join(l.cfg.DataDir, "agent", name) }
+	if exists(agentFile("marker.json")) {
+		return errors.New("the agent has not finished rewinding or rebuilding this server; see pgproxy status")
+	}
+	if !has("standby.signal") && !has("recovery.signal") && !l.Running(ctx) {
+		if err := l.checkStillPrimary(ctx, out); err != nil {
+			return err
+		}
+	}
+	saved := struct {
+		Startup *usualStart `json:"startup"`
+	}{&l.usual}
+	if err := l.Owner.As(func() error { return json.Unmarshal([]byte(cmp.Or(readText(agentFile("server.json")), "{}")), &saved) }); err != nil {
+		return fmt.Errorf("read %s: %w", agentFile("server.json"), err)
+	}
 	// The first start renames backup_label, so a value that the operator appends afterward stays in effect.
 	if has("recovery.signal") && has("backup_label") {
 		values, err := member.SharedValues(l.cfg)
@@ -79,6 +95,26 @@ func (l LocalServer) Start(ctx context.Context, out io.Writer) error {
 		}
 	}
 	return l.Server.Start(ctx)
+}
+
+// checkStillPrimary returns an error if the local member names another primary. It prints a warning if the member does
+// not respond, because procedures start a primary while pgproxy is stopped.
+func (l LocalServer) checkStillPrimary(ctx context.Context, out io.Writer) error {
+	local, err := LocalMember()
+	if err != nil {
+		return err
+	}
+	defer local.Close()
+	nodes, err := local.Nodes(ctx)
+	if err != nil {
+		fmt.Fprintln(out, "warning: the server starts as a primary, and pgproxy is not responding here to confirm that no other host has taken over")
+	}
+	for _, n := range nodes {
+		if n.Role == "primary" && n.Name != ownBackend(l.cfg).Name {
+			return fmt.Errorf("this server would start as a primary, but the primary is %s; let the agent start it, after pgproxy attach if it is detached", n.Name)
+		}
+	}
+	return nil
 }
 
 // withShared appends the settings that the text of a postgresql.auto.conf lacks, and returns their names. It keeps the

@@ -73,7 +73,10 @@ func FindServer(ctx context.Context, f ServerFlags) (*Server, error) {
 // ConfiguredServer returns the server of a host that has been set up. cfg must have the section agent.
 func ConfiguredServer(ctx context.Context, cfg *configs.Config) (*Server, error) {
 	a := cfg.Agent
-	s, err := FindServer(ctx, ServerFlags{DataDirectory: a.DataDirectory, ConfigFile: a.ConfigFile, BinDirectory: a.BinDirectory, Superuser: superuserIn(a.Connect, serviceUser(ctx))})
+	// The service's user can change the paths through the plan of an upgrade, so they must not choose the user. The state
+	// directory still shows that user after pgproxy leave has removed the drop-in.
+	user := cmp.Or(ownerID(StateDirectory), serviceUser(ctx))
+	s, err := FindServer(ctx, ServerFlags{DataDirectory: a.DataDirectory, ConfigFile: a.ConfigFile, BinDirectory: a.BinDirectory, User: user, Superuser: superuserIn(a.Connect, serviceUser(ctx))})
 	if err != nil {
 		return nil, err
 	}

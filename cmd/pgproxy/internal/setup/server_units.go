@@ -70,6 +70,9 @@ func (s *Server) findUnits(ctx context.Context, given string) error {
 	lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory)) // A stopped server has the ID 0.
 	postmaster := strconv.Itoa(lock.PID)
 	running := member.ServerService("/", s.DataDirectory)
+	if running != "" && !s.hasPostmaster(ctx) {
+		running = ""
+	}
 	if running != "" && running != member.ServerUnit("/", s.DataDirectory) && unitProperty(ctx, running, "MainPID") != postmaster {
 		running = "" // Another service, such as cron or pgproxy, has started the server.
 	}
@@ -79,9 +82,20 @@ func (s *Server) findUnits(ctx context.Context, given string) error {
 	})
 	s.Unit, s.otherUnits = cmp.Or(given, running), slices.Concat([]string{running}, known, s.guardedUnits("/"))
 	if all := s.units(); len(all) > 0 {
-		s.Unit = all[0]
+		s.Unit, s.runtime = all[0], strings.Fields(unitProperty(ctx, all[0], "RuntimeDirectory"))
 	}
 	return nil
+}
+
+// hasPostmaster reports whether the process in postmaster.pid works in the data directory. After a power cut, the ID
+// may belong to any service.
+func (s *Server) hasPostmaster(ctx context.Context) bool {
+	_, owner, err := lookupUser(ctx, ownerID(s.DataDirectory))
+	if err != nil {
+		return false
+	}
+	dir, err := execute(owner.Command(ctx, "readlink", s.processFile("cwd")))
+	return err == nil && pgproc.SameFile(dir, s.DataDirectory)
 }
 
 // guardedUnits returns the units below root that HandOver has taken this server from.
