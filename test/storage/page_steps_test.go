@@ -77,7 +77,7 @@ func TestRealPageNewPair(t *testing.T) {
 	file := p.take("name: h1")
 	p.configure(file)
 	p.startWitness(file)
-	p.start()
+	p.start(false)
 	w := p.startWriter(throughProxy)
 	p.moveTwice(w)
 
@@ -127,8 +127,7 @@ func TestRealPageFromPacemaker(t *testing.T) {
 	p.sh(p.take("sudo systemctl disable"), bothHosts...)
 	p.write("/etc/drbd.d/r0.res", resource, bothHosts...)
 	p.sh(p.take("sudo drbdadm adjust"), bothHosts...)
-	p.sh(p.take("sudo ip address del"), "h1")
-	p.start()
+	p.start(true)
 	awaitWrite(t, w)
 	if got := p.must("h1", "head -n 1 /data/pg/postmaster.pid"); got != postmaster {
 		t.Errorf("after step 7, the postmaster is %q, want %q", got, postmaster)

@@ -148,7 +148,7 @@ func (p *page) createServer(resource string) {
 // configure follows steps 3 to 5 on h1 and h2 with the given configuration of h1.
 func (p *page) configure(file string) {
 	p.sh(p.take("pgproxy keygen"), "h1")
-	p.sh(p.take("echo 'host all"), "h1")
+	p.sh(p.take("printf 'host all"), "h1")
 	p.write("/etc/pgproxy/pgproxy.yaml", fileOf(file, "h1", "10.88.0.1"), "h1")
 	p.write("/etc/pgproxy/pgproxy.yaml", fileOf(file, "h2", "10.88.0.2"), "h2")
 }
@@ -171,7 +171,11 @@ func (p *page) startWitness(file string) {
 }
 
 // start follows step 7.
-func (p *page) start() {
+func (p *page) start(migration bool) {
 	p.sh(p.take("sudo -u postgres pgproxy check"), bothHosts...)
+	if migration {
+		p.sh(p.take("sudo ip address del"), "h1")
+	}
+	p.sh(p.take("sudo systemctl enable"), bothHosts...)
 	p.await(p.take("sudo pgproxy status"), "h1")
 }
