@@ -30,13 +30,15 @@ func downgradeCommand(state *cluster.State, reports cluster.Reports, present []s
 		}
 	}
 	c.Silent = max(time.Since(lost.Since), 0)
-	switch {
+	switch first := state.Backend(old.Standby); {
 	case slices.Contains(present, lost.Agent):
 		return c, conflict("only %s has the commits since the upgrade, and its host is running; start its server, or switch the host off to give them up", lost.Name)
 	case !slices.Contains(c.Due, node):
 		return c, conflict("%s has no data of the old version that could be promoted, or it is detached or does not report", node)
 	case node != old.Standby && slices.Contains(c.Due, old.Standby):
 		return c, conflict("%s may lack commits from before the upgrade; promote %s, which has them all", node, old.Standby)
+	case node != old.Standby && first != nil && first.Status != cluster.StatusDetached:
+		return c, conflict("%s may lack commits from before the upgrade that only %s has; bring that host back, or give them up with pgproxy detach %[2]s", node, first.Name)
 	case !hostOff:
 		return c, conflict("promoting %s returns the cluster to PostgreSQL %d, and discards every commit since the upgrade; make sure that the host of %s is off, and add --host-is-off",
 			node, version, lost.Name)

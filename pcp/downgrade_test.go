@@ -20,7 +20,7 @@ func TestDowngradeCommand(t *testing.T) {
 		want          string
 	}{
 		{"h2 h3 h4", "h2", true, "[h2 h3] <nil>"},
-		{"h3 h4", "h3", true, "[h3] <nil>"},
+		{"h3 h4", "h3", true, "pgproxy detach h2"},
 		{"h2 h3 h4", "h2", false, "PostgreSQL 15, and discards every commit"},
 		{"h1 h2 h3", "h2", true, "its host is running"},
 		{"h2 h3 h4", "h3", true, "promote h2"},

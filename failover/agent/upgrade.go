@@ -24,7 +24,8 @@ type upgradeKeeper struct {
 	// archiving empties the archive settings of a new primary until Plan.BeforeArchiving has succeeded.
 	archiving *autoconf.Override
 	// failure is the last error of beginArchiving, or nil.
-	failure atomic.Pointer[string]
+	failure   atomic.Pointer[string]
+	analyzing atomic.Bool // see beginAnalysis
 
 	busy sync.Mutex // held while a rehearsal or a step uses the private socket
 	mu   struct {
@@ -270,12 +271,25 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 		}
 		h, err := k.host(0, nil)
 		if err == nil && h.Switched {
-			err = errors.Join(k.beginArchiving(ctx, h), k.analyze(ctx, h))
+			err = k.beginArchiving(ctx, h)
+			k.beginAnalysis(ctx, h)
 		}
 		if err != nil && ctx.Err() == nil {
 			k.a.log.Warn("could not complete the work that follows the upgrade", "err", err)
 			wait = archive.RetryInterval
 		}
+	}
+}
+
+// beginAnalysis runs analyze in the background, unless it is running. It can take hours, and archiving must be retried meanwhile.
+func (k *upgradeKeeper) beginAnalysis(ctx context.Context, h *pgupgrade.Host) {
+	if k.analyzing.CompareAndSwap(false, true) {
+		k.a.background.Go(func() {
+			defer k.analyzing.Store(false)
+			if err := k.analyze(ctx, h); err != nil && ctx.Err() == nil {
+				k.a.log.Warn("could not complete the analysis that follows the upgrade", "err", err)
+			}
+		})
 	}
 }
 

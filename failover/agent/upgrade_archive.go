@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/archive"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
@@ -34,14 +35,26 @@ func (k *upgradeKeeper) recordOldCommand(ctx context.Context) error {
 	return disk.Write(k.path(pgupgrade.OldWALRecord), []byte(row[1]))
 }
 
-// skipOldWAL removes an empty record if the stopped old server has archived every commit. The agent cannot run an
-// archive_library, and no restore needs the WAL of pg_upgrade.
+// skipOldWAL removes the record if the stopped old server has archived every commit. No restore needs the WAL that
+// pg_upgrade adds, so a failure to archive it must not hold back the new version's WAL.
 func (k *upgradeKeeper) skipOldWAL(h *pgupgrade.Host) error {
-	command, err := os.ReadFile(k.path(pgupgrade.OldWALRecord))
-	if ready, listErr := datadir.ReadyFiles(h.Old.Data); err != nil || listErr != nil || len(command)+len(ready) > 0 {
-		return nil // archiveOldWAL reports the errors
+	if ready, err := datadir.ReadyFiles(h.Old.Data); err != nil || len(ready) > 0 {
+		return nil // archiveOldWAL reports the error
 	}
 	return disk.Remove(k.path(pgupgrade.OldWALRecord))
+}
+
+// withControlFile calls f while the old data directory has the control file that pg_upgrade has renamed, because
+// pgBackRest reads it. The directory's permissions keep a server from starting there (S14).
+func withControlFile(dir string, f func() error) error {
+	control := filepath.Join(dir, "global", "pg_control")
+	if err := datadir.SetStartable(dir, false); err != nil {
+		return err
+	}
+	if err := disk.Copy(control+".old", control); err != nil {
+		return err
+	}
+	return errors.Join(f(), disk.Remove(control))
 }
 
 // beginArchiving archives the old version's last WAL, runs the operator's command, and then gives the server its archive
@@ -65,7 +78,9 @@ func (k *upgradeKeeper) archiveOldWAL(ctx context.Context, h *pgupgrade.Host) er
 		return nil
 	}
 	if err == nil {
-		err = archive.Drain(ctx, h.Old.Data, string(command), k.a.server.ArchiveEnvironment())
+		err = withControlFile(h.Old.Data, func() error {
+			return archive.Drain(ctx, h.Old.Data, string(command), k.a.server.ArchiveEnvironment())
+		})
 	}
 	if err != nil {
 		return err

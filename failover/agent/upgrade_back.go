@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
@@ -32,7 +33,7 @@ func (k *upgradeKeeper) saveForDowngrade() error {
 }
 
 // keepsOldData reports whether a host that has switched to the new version could start a standby on its old data. A
-// rebuild never touches the old data directory, but it may replace other directories that the old version needs.
+// rebuild never touches the old data directory, but it replaces the tablespaces, which both versions use.
 func (k *upgradeKeeper) keepsOldData(p *pgupgrade.Plan) bool {
 	s, err := k.a.files.swap()
 	switch {
@@ -41,7 +42,10 @@ func (k *upgradeKeeper) keepsOldData(p *pgupgrade.Plan) bool {
 	case s == nil:
 		return !disk.Exists(filepath.Join(p.New.Data, "PG_VERSION"))
 	}
-	return len(s.Dirs) == 1 || s.Phase == swapCopying && !s.InPlace
+	tablespace := func(dir string) bool {
+		return dir != s.Dirs[len(s.Dirs)-1] && (p.NewWAL() == "" || dir != disk.Resolve(p.NewWAL()))
+	}
+	return !slices.ContainsFunc(s.Dirs, tablespace) || s.Phase == swapCopying && !s.InPlace
 }
 
 // switchBack makes the agent use the old version again. It sets the new version's data aside, and the old one's too if

@@ -61,13 +61,11 @@ func TestMajorSharedSettings(t *testing.T) {
 	s.refuse("17", "different values of the shared postgresql.archive_command")
 	h2.run("pgproxy upgrade prepare 17 --yes " + options)
 
-	var last string
+	h1.sql("app", "INSERT INTO log VALUES ('last')")
+	last := strings.TrimSpace(h1.sql("app", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())"))
+	h1.run("chmod 500 /tmp/15")
 	out, err := s.upgrade("h3", "17", func(line string) bool {
-		if strings.Contains(line, "Existing backups") {
-			last = strings.TrimSpace(h1.sql("app", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())"))
-		}
 		if strings.Contains(line, "running pg_upgrade") {
-			h1.run("chmod 500 /tmp/15")
 			s.contains("the shared settings before the commit", h2.run("cat /var/lib/pgproxy/shared.yaml"), "/tmp/15", "vacuum_defer_cleanup_age")
 		}
 		return true
@@ -158,12 +156,10 @@ func TestMajorReturn(t *testing.T) {
 	t.Logf("pgproxy events:\n%s", h3.run("pgproxy events; pgproxy history"))
 
 	h2.run("rm /var/lib/postgresql/slow")
-	out, err := s.upgrade("h3", "17 --suspend-strict", func(line string) bool {
-		if strings.Contains(line, converts) {
-			h2.run("chmod 500 /tmp/15")
-		}
-		return true
-	})
+	h2.awaitArchived("/tmp/15")
+	h2.run("chmod 500 /tmp/15")
+	h2.sql("app", "INSERT INTO log VALUES ('last')")
+	out, err := s.upgrade("h3", "17 --suspend-strict", nil)
 	if t.Logf("the second upgrade:\n%s", out); err != nil {
 		t.Fatal(err)
 	}

@@ -70,7 +70,8 @@ func nextInUpgrade(v View, b *cluster.Backend) (Step, bool) {
 func nextAfterDowngrade(v View, b *cluster.Backend) Step {
 	forsaken := v.State.Forsaken(v.Backend)
 	switch {
-	case forsaken && v.Server.State == cluster.ServerPrimary:
+	case forsaken && (v.Server.State == cluster.ServerPrimary || v.Server.State == cluster.ServerStopped && !v.Server.StandbySignal):
+		// The step also creates standby.signal, so that an operator can start the server for reading.
 		return Step{Action: ActionStopHard, Why: "the cluster has returned to the old version"}
 	case b.Status == cluster.StatusDetached:
 		return wait("detached by an operator")

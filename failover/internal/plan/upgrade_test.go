@@ -47,19 +47,21 @@ func TestUpgradeSteps(t *testing.T) {
 func TestStepsAfterDowngrade(t *testing.T) {
 	for name, c := range map[string]struct {
 		server   cluster.ServerState
+		signal   bool
 		recovery *cluster.Recovery
 		want     Action
 	}{
-		"takes writes":  {cluster.ServerPrimary, nil, ActionStopHard},
-		"stopped":       {cluster.ServerStopped, nil, ActionNone},
-		"being read":    {cluster.ServerStandby, nil, ActionNone},
-		"to be rebuilt": {cluster.ServerStopped, &cluster.Recovery{ID: 9}, ActionSwitchVersion},
+		"takes writes":  {cluster.ServerPrimary, false, nil, ActionStopHard},
+		"was off":       {cluster.ServerStopped, false, nil, ActionStopHard},
+		"stopped":       {cluster.ServerStopped, true, nil, ActionNone},
+		"being read":    {cluster.ServerStandby, true, nil, ActionNone},
+		"to be rebuilt": {cluster.ServerStopped, true, &cluster.Recovery{ID: 9}, ActionSwitchVersion},
 	} {
 		state := &cluster.State{
 			Primary: "h2", SystemID: 7, Replaced: 8, Timeline: 2, Backends: []cluster.Backend{{Name: "h1", Rebuild: true, Recovery: c.recovery}, {Name: "h2"}},
 			Upgrade: &cluster.Upgrade{ID: 5, Version: 18, Downgraded: true, SetAside: "h1"},
 		}
-		v := View{Backend: "h1", State: state, Managed: true, Server: Server{State: c.server, SystemID: 8}, Files: Files{Upgrade: UpgradeFiles{Known: true, Switched: 18}}}
+		v := View{Backend: "h1", State: state, Managed: true, Server: Server{State: c.server, StandbySignal: c.signal, SystemID: 8}, Files: Files{Upgrade: UpgradeFiles{Known: true, Switched: 18}}}
 		if s := Next(v); s.Action != c.want || (s.Back && s.SetAside) != (c.want == ActionSwitchVersion) {
 			t.Errorf("%s: got %+v, want %s, and only a switch to set the data aside", name, s, c.want)
 		}

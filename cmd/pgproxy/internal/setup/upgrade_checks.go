@@ -69,10 +69,17 @@ func (h upgradeHost) checkUnused(dirs []string) error {
 	if err != nil {
 		return err
 	}
+	// The running agent keeps its keys until a restart, except for the paths of the server.
+	keys := configs.Texts(f.Config)
+	for key, value := range configs.Texts(h.cfg) {
+		if strings.HasPrefix(key, "agent.") {
+			keys[key] = value
+		}
+	}
 	var users []string
 	err = h.owner.As(func() error {
 		settings, err := serverSettings(server)
-		for source, values := range map[string]map[string]string{"the server's ": settings, "the shared ": shared, filepath.Base(ConfigFile) + "'s ": configs.Texts(f.Config)} {
+		for source, values := range map[string]map[string]string{"the server's ": settings, "the shared ": shared, filepath.Base(ConfigFile) + "'s ": keys} {
 			for _, name := range slices.Sorted(maps.Keys(values)) {
 				if dir := namedDirectory(values[name], server.Data, dirs); dir != "" {
 					users = append(users, fmt.Sprintf("%s%s needs %s", source, name, dir))
@@ -97,8 +104,16 @@ func serverSettings(server pgupgrade.Paths) (map[string]string, error) {
 		}
 		return text, err
 	}}
-	settings, err := files.Settings(cmp.Or(server.Config, filepath.Join(server.Data, "postgresql.conf")), filepath.Join(server.Data, "postgresql.auto.conf"))
+	main := cmp.Or(server.Config, filepath.Join(server.Data, "postgresql.conf"))
+	settings, err := files.Settings(main, filepath.Join(server.Data, "postgresql.auto.conf"))
 	maps.Copy(settings, read)
+	// A file with a default name may be a link.
+	for name, value := range map[string]string{
+		"hba_file": filepath.Join(filepath.Dir(main), "pg_hba.conf"), "ident_file": filepath.Join(filepath.Dir(main), "pg_ident.conf"),
+		"ssl_cert_file": "server.crt", "ssl_key_file": "server.key",
+	} {
+		settings[name] = cmp.Or(settings[name], value)
+	}
 	return settings, err
 }
 
