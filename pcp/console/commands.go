@@ -270,8 +270,9 @@ func (c *console) promoteCommand() *cobra.Command {
 		Short:   "Make a standby the primary (switchover)",
 		Long: `Perform a switchover to NODE, for example before maintenance on the primary's host. pgproxy
 queues new statements, shuts down the old primary cleanly, promotes NODE when it has received
-all WAL, and makes the old primary a standby. No acknowledged commit is lost. If NODE does not
-receive all WAL in time, the old primary is restarted and the command fails.
+all WAL, and makes the old primary a standby. No acknowledged commit is lost, unless replication
+is asynchronous and the primary cannot write. If NODE does not receive all WAL in time, the old
+primary is restarted and the command fails.
 
 The command first lists the settings, HBA rules and extensions in which NODE differs from the
 primary, and the collation versions, locales and files that the databases need and its host lacks.

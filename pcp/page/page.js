@@ -104,7 +104,7 @@ function verdict() {
       text: 'A new cluster starts when all members are connected.', act: `Start pgproxy on ${list(cut.others)}.`};
   }
   if (cut && cut.fault) {
-    return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} cannot serve clients.`, go: others, text: sentence(cut.fault), act: 'Repair the disk.'};
+    return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} cannot serve clients.`, go: others, text: sentence(cut.fault), act: `Run pgproxy status on ${member}.`};
   }
   if (cut) {
     return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} is cut off: it has no majority.`, go: others,
