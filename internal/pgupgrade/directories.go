@@ -105,6 +105,9 @@ func (p *Plan) checkLinks() error {
 		if within(dir, p.Old.Data) {
 			return fmt.Errorf("%s links to a place within the data directory%s", link, Manual)
 		}
+		if wal := p.OldWAL(); filepath.Base(link) != "pg_wal" && within(dir, wal) {
+			return fmt.Errorf("the tablespace in %s is within the WAL directory %s, which is deleted in the end%s", dir, wal, Manual)
+		}
 		for _, path := range entries(dir, "") {
 			if filepath.Base(link) != "pg_wal" && !slices.Contains(own, path) {
 				return fmt.Errorf("%s is in the directory of a tablespace, but does not belong to this server; move it elsewhere", path)

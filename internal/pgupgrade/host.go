@@ -138,7 +138,7 @@ func (h *Host) verify(ctx context.Context, s server, options []string) (systemID
 			return err
 		}
 		if systemID = uint64(id); h.To < keepsStatistics {
-			s.sample(ctx)
+			return s.sample(ctx)
 		}
 		return nil
 	})

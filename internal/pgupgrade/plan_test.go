@@ -99,6 +99,15 @@ func TestCheckLinks(t *testing.T) {
 	}
 }
 
+func TestTablespaceInWALDirectory(t *testing.T) {
+	root := t.TempDir()
+	p := debianPlan(root)
+	err := errors.Join(os.MkdirAll(p.Old.Data+"/pg_tblspc", 0o700), os.Symlink(root+"/disk/space", p.Old.Data+"/pg_tblspc/1"), os.Symlink(root+"/disk", p.Old.Data+"/pg_wal"))
+	if err = errors.Join(err, p.checkLinks()); !strings.Contains(fmt.Sprint(err), "within the WAL directory") {
+		t.Errorf("got %v, want a refusal", err)
+	}
+}
+
 func TestLeftovers(t *testing.T) {
 	for name, c := range map[string]struct {
 		switched, newData, usesNew bool

@@ -98,7 +98,38 @@ func (s server) configure() error {
 	if err := s.h.CopyConfiguration(s.Data); err != nil || s.version == s.h.From {
 		return err
 	}
-	return s.h.ConvertFiles(s.Data)
+	if err := s.h.ConvertFiles(s.Data); err != nil {
+		return err
+	}
+	return s.checkConverted()
+}
+
+// settings returns the settings in the server's files.
+func (s server) settings() map[string]string {
+	all, _ := pgconf.Read(s.Config, filepath.Join(s.Data, "postgresql.auto.conf")) // The server reports an error itself.
+	return all
+}
+
+// checkConverted returns an error if a setting that the plan changes comes from a place that ConvertFiles does not reach.
+func (s server) checkConverted() (err error) {
+	settings := s.settings()
+	for _, name := range slices.Concat([]string{"data_directory"}, slices.Sorted(maps.Keys(s.h.Set)), s.h.Unset) {
+		value, present := settings[name]
+		want, set := s.h.Set[name]
+		onCommandLine := slices.ContainsFunc(s.h.Options, func(word string) bool {
+			word = strings.TrimPrefix(strings.TrimPrefix(strings.ToLower(word), "--"), "-c")
+			return strings.HasPrefix(strings.ReplaceAll(word, "-", "_"), name+"=")
+		})
+		switch {
+		case name == "data_directory" && (!present || filepath.Clean(value) == s.h.New.Data):
+		case onCommandLine:
+			err = errors.Join(err, fmt.Errorf("the upgrade cannot change %s on the server's command line; move it to postgresql.conf, and restart the server", name))
+		case present != set || set && value != want && value != s.h.Rewrite(want):
+			err = errors.Join(err, fmt.Errorf("the upgrade cannot change %s in a symbolic link or in a file that is included from elsewhere; "+
+				"make %s a regular file that has the setting, and run pgproxy upgrade prepare again", name, s.h.Old.Config))
+		}
+	}
+	return err
 }
 
 // options returns the options of the private server for a shell, followed by more.
@@ -130,7 +161,7 @@ func (s server) options(more ...string) string {
 // relocated returns options that name the server's own files instead of those in the new data directory, which does not
 // exist before the commit. They cover the configuration files and the given options of the host.
 func (s server) relocated(host []string) (words []string) {
-	settings, _ := pgconf.Read(s.Config, filepath.Join(s.Data, "postgresql.auto.conf")) // The server reports an error itself.
+	settings := s.settings()
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		if within(settings[name], s.h.New.Data) {
 			words = append(words, "--"+name+"="+settings[name])

@@ -2,13 +2,19 @@ package pgupgrade
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 )
 
 // tablesQuery returns the tables of a database as arguments of ANALYZE. Unlike vacuumdb, it includes partitioned
@@ -16,20 +22,47 @@ import (
 const tablesQuery = `SELECT oid::regclass, CASE WHEN relkind = 'p' AND current_setting('server_version_num')::int >= 180000 THEN 'ONLY ' END
 	FROM pg_class WHERE relkind IN ('r', 'm', 'p') AND relpersistence <> 't' ORDER BY oid < 16384, relpages DESC`
 
+// crashRecord is a file in Directory that exists if the server has crashed in the last call of sample.
+const crashRecord = "crashed"
+
 // sample gives the planner first statistics on the running private server s. That is optional, so it takes at most half
-// of the time that ctx has left. It ignores failures, because Analyze repeats the work and reports them.
-func (s server) sample(ctx context.Context) {
-	if deadline, ok := ctx.Deadline(); ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
-		defer cancel()
-	}
+// of the time that ctx has left. It ignores a table that fails, because Analyze repeats the work and reports it.
+func (s server) sample(ctx context.Context) error {
 	cfg, err := s.connection()
 	if err != nil {
-		return
+		return err
 	}
+	witness, err := pgconn.ConnectConfig(ctx, cfg) // The crash of any session also ends this one.
+	if err != nil {
+		return err
+	}
+	defer witness.Close(ctx)
+	limited := ctx
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		limited, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+	}
+	cfg = cfg.Copy()
 	cfg.RuntimeParams["default_statistics_target"], cfg.RuntimeParams["vacuum_cost_delay"] = "1", "0"
-	analyze(ctx, cfg, runtime.NumCPU())
+	analyze(limited, cfg, runtime.NumCPU())
+	record := filepath.Join(s.h.Dir, crashRecord)
+	if witness.Ping(ctx) == nil {
+		return os.RemoveAll(record)
+	}
+	s.awaitRecovery(ctx)
+	return atomicfile.Write(record, nil, 0o600)
+}
+
+// awaitRecovery waits until the private server accepts connections again, or is gone. A fast shutdown can hang if it begins
+// during the recovery from a crash.
+func (s server) awaitRecovery(ctx context.Context) {
+	for ctx.Err() == nil {
+		if _, err := s.query(ctx, "SELECT"); err == nil || errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT) {
+			return
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
 }
 
 // Analyze analyzes all tables on the live server of the new version, and returns a warning for each failure. It does
@@ -37,7 +70,10 @@ func (s server) sample(ctx context.Context) {
 func (h *Host) Analyze(ctx context.Context) (warnings []string) {
 	cfg := withSession(h.Live, h.To)
 	cfg.RuntimeParams["lock_timeout"] = "1min"
-	return shorten(analyze(ctx, cfg, 1), "warnings")
+	if exists(filepath.Join(h.Dir, crashRecord)) {
+		warnings = []string{"the new version has crashed while it sampled the tables, which empties all unlogged tables"}
+	}
+	return shorten(append(warnings, analyze(ctx, cfg, 1)...), "warnings")
 }
 
 // analyze analyzes the tables of all databases with the given number of connections, and describes the failures.

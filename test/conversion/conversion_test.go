@@ -108,6 +108,29 @@ func TestSlowAnalysis(t *testing.T) {
 	must(t, err)
 }
 
+// TestCrashInAnalysis checks that a session that crashes in the test start causes a warning and no rollback.
+func TestCrashInAnalysis(t *testing.T) {
+	h := newHost(t, 17)
+	h.sql("postgres", `CREATE FUNCTION die() RETURNS void LANGUAGE plpgsql AS $$ BEGIN COPY (SELECT WHERE false) TO PROGRAM 'kill -9 $PPID'; END $$;
+		CREATE FUNCTION f(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+		IF current_setting('default_statistics_target') = '1' THEN PERFORM public.die(); END IF; RETURN n; END $$;
+		CREATE TABLE t AS SELECT 1 n; CREATE INDEX ON t (f(n))`)
+	h.stop()
+	h.convert(t.Context())
+	must(t, h.Install())
+	h.start(h.New)
+	h.contains("the warnings", h.Analyze(t.Context()), "empties all unlogged tables")
+}
+
+// TestUnconvertedSettings checks the refusal of settings that would keep their old values.
+func TestUnconvertedSettings(t *testing.T) {
+	h := newHost(t, 17)
+	h.run("sh", "-c", `printf "data_directory = '$PWD/data'\njit = on\n" >other.conf; echo "include '$PWD/other.conf'" >>data/postgresql.conf`)
+	h.Options, h.Set, h.Unset = []string{"-c", "work_mem=1MB"}, map[string]string{"work_mem": "2MB"}, []string{"jit"}
+	_, err := h.rehearse()
+	h.contains("the refusal", err, "change data_directory in a symbolic link or", "change jit in", "change work_mem on the server's command line")
+}
+
 // TestSetAside checks that a rollback, and the way back after a commit, keep the linked directories out of the way of the
 // rebuild until they are deleted.
 func TestSetAside(t *testing.T) {

@@ -39,7 +39,7 @@ func newLayoutSite(t *testing.T, y majorLayout) *majorSite {
 		script(m, "pg_dropcluster --stop 15 main; id $user || useradd -m $user; install -d -o $user -m 750 /srv/db /srv/db/wal /srv/db/space")
 		switch first := m == s.hosts["h1"]; {
 		case y.unit != "":
-			script(m, "chmod 1777 /run/postgresql; programs 15 $bin; unit "+y.unit+" $bin $data")
+			script(m, "systemctl stop postgresql; chmod 1777 /run/postgresql; programs 15 $bin; unit "+y.unit+" $bin $data")
 			if first {
 				script(m, fmt.Sprintf(`sudo -u $user $bin/initdb -N -g -X /srv/db/wal -D $data -U %s --locale C.UTF-8 --auth-local trust --auth-host scram-sha-256
 					echo 'logging_collector = on' >>$data/postgresql.conf; systemctl enable --now %s`, y.superuser, y.unit))
