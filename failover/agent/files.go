@@ -111,7 +111,7 @@ func (f files) markData(dataDir string) error {
 	if !disk.Exists(filepath.Join(dataDir, "PG_VERSION")) {
 		return nil
 	}
-	return disk.Write(filepath.Join(dataDir, markerInData), nil)
+	return disk.WriteData(filepath.Join(dataDir, markerInData), nil)
 }
 
 // unmark allows the server to start on dataDir again, and removes both files that mark a rewind or rebuild in

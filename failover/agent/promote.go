@@ -181,7 +181,7 @@ func (a *Agent) reserveRecordedTimeline() error {
 	for _, f := range state.History {
 		fmt.Fprintf(&text, "%d\t%s\tknown to the cluster\n", f.Timeline, f.End)
 	}
-	if err := disk.Write(path, []byte(text.String())); err != nil {
+	if err := disk.WriteData(path, []byte(text.String())); err != nil {
 		return fmt.Errorf("promote: %w", err)
 	}
 	return nil

@@ -445,6 +445,12 @@ func escapeMapping(path string) string { return strings.ReplaceAll(path, "=", `\
 // prepareBackup turns the base backup in dir into this server's data directory. It restores the server's
 // configuration, corrects the symbolic links, and configures it as a standby of source.
 func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend) error {
+	// pg_basebackup gives the source's group access only to the directories that it creates.
+	if info, err := os.Stat(filepath.Join(dir, "global")); err == nil && info.Mode()&0o040 != 0 {
+		if err := os.Chmod(dir, 0o750); err != nil {
+			return fmt.Errorf("keep the group access: %w", err)
+		}
+	}
 	// Save the configuration again, because it may have changed since the last housekeeping run.
 	if err := a.saveCurrentConfiguration(); err != nil {
 		return err

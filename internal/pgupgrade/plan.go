@@ -178,7 +178,8 @@ func (p *Plan) ConvertFiles(dir string) error {
 		if p.Old.ConfigDirectory() == "" {
 			converted = p.relativeIncludes(converted, filepath.Join(p.New.Data, strings.TrimPrefix(path, dir)))
 		}
-		return atomicfile.Write(path, []byte(converted), info.Mode().Perm())
+		// The service's umask would take the group's access away.
+		return atomicfile.Replace(path, strings.NewReader(converted), 0o600, func(f *os.File) error { return f.Chmod(info.Mode().Perm()) })
 	})
 }
 

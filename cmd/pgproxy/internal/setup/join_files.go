@@ -150,6 +150,7 @@ func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.
 		return nil, err
 	}
 	t := translation{primary: o.Postgres, server: j.server, own: j.progress.Settings, address: j.host.address}
+	t.preferInstalledCertificate(auto)
 	if j.files.postgres, err = t.convert(auto); err != nil {
 		return nil, fmt.Errorf("convert the primary's configuration: %w", err)
 	}
@@ -167,7 +168,11 @@ func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.
 			return nil, fmt.Errorf("the primary's setting %s needs the file %s on this host; install it, and repeat the command", name, path)
 		}
 		if inData {
-			j.files.postgres[path] = invite.File{Mode: 0o600, Content: content}
+			mode := fs.FileMode(0o640) // The data directory decides whether the group has access.
+			if path == tls["ssl_key_file"] {
+				mode = 0o600
+			}
+			j.files.postgres[path] = invite.File{Mode: mode, Content: content}
 		}
 	}
 	return tls, nil

@@ -63,6 +63,22 @@ type translation struct {
 	values  map[string]string // the settings of the converted files
 }
 
+// preferInstalledCertificate gives up the self-signed certificate of Debian's package if this host has a certificate
+// and a key where the primary's settings name them. Clients that verify the primary would refuse the self-signed one.
+func (t *translation) preferInstalledCertificate(auto []byte) {
+	if filepath.Base(t.own["ssl_cert_file"]) != "ssl-cert-snakeoil.pem" {
+		return
+	}
+	without := *t
+	without.own = maps.Clone(t.own)
+	delete(without.own, "ssl_cert_file")
+	delete(without.own, "ssl_key_file")
+	_, err := without.convert(auto) // The caller's own conversion reports an error.
+	if files := pgconf.TLSFiles(without.values, t.server.DataDirectory); err == nil && exists(files["ssl_cert_file"]) && exists(files["ssl_key_file"]) {
+		t.own = without.own
+	}
+}
+
 // convert returns this host's files, by path. auto is the primary's postgresql.auto.conf.
 func (t *translation) convert(auto []byte) (map[string]invite.File, error) {
 	t.written = map[string]bool{}

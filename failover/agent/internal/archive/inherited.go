@@ -164,7 +164,7 @@ func (k *Keeper) MarkOldSegmentsDone() {
 		f := datadir.ParseWALFile(name, segment)
 		old := f.Timeline < timeline || archived != nil && archived.Timeline == f.Timeline && f.Start < archived.To
 		if f.Segment && f.Timeline > 0 && old && !disk.Exists(k.statusFile(name, ".done")) && !disk.Exists(k.statusFile(name, ".ready")) {
-			err = errors.Join(err, os.WriteFile(k.statusFile(name, ".done"), nil, 0o600))
+			err = errors.Join(err, disk.Mark(k.statusFile(name, ".done")))
 		}
 	}
 	if err != nil {
@@ -175,7 +175,7 @@ func (k *Keeper) MarkOldSegmentsDone() {
 // markReady marks a file in pg_wal as ready for the archiver. PostgreSQL retains the file until it is
 // archived.
 func (k *Keeper) markReady(name string) error {
-	err := os.WriteFile(k.statusFile(name, ".ready"), nil, 0o600)
+	err := disk.Mark(k.statusFile(name, ".ready"))
 	if err == nil {
 		err = os.Remove(k.statusFile(name, ".done"))
 	}

@@ -192,7 +192,7 @@ func (k *Keeper) runCommand(ctx context.Context, command, name string) (err erro
 		defer func() { err = errors.Join(err, disk.Remove(placed)) }()
 	}
 	defer func() { err = errors.Join(err, disk.Remove(ready)) }()
-	if err := errors.Join(disk.Copy(filepath.Join(k.KeptDir(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
+	if err := errors.Join(disk.Copy(filepath.Join(k.KeptDir(), name), placed), disk.Mark(ready)); err != nil {
 		return err
 	}
 	file, err := os.Open(placed)

@@ -107,7 +107,7 @@ func rewrite(dir string, changes ...Entries) error {
 	if bytes.Equal(b.Bytes(), content) {
 		return nil
 	}
-	return disk.Write(Path(dir), b.Bytes())
+	return disk.WriteData(Path(dir), b.Bytes())
 }
 
 // Alter makes changes on the running server, in the order of the arguments. It does not reload the configuration.

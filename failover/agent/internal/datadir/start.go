@@ -20,7 +20,7 @@ func SetSignal(dataDir string, standby bool) error {
 	if !standby {
 		return disk.Remove(path)
 	}
-	return disk.Write(path, nil)
+	return disk.WriteData(path, nil)
 }
 
 // othersWrite is a permission bit that makes PostgreSQL refuse to start on a data directory (checkDataDir in

@@ -3,6 +3,7 @@
 package disk
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -47,6 +48,30 @@ func WriteJSON(path string, v any) error {
 // Write replaces a file atomically and durably. Only the server's user can read the new file.
 func Write(path string, content []byte) error { return atomicfile.Write(path, content, 0o600) }
 
+// WriteData is like Write for a file of a server. With group access, the group can read the file, as it can read those
+// that the server writes. A backup by a member of the group would otherwise fail.
+func WriteData(path string, content []byte) error {
+	return atomicfile.Replace(path, bytes.NewReader(content), 0o600, likeDirectory)
+}
+
+// Mark is like WriteData for an empty file, but is not durable.
+func Mark(path string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	return errors.Join(likeDirectory(f), f.Close())
+}
+
+// likeDirectory lets the group read a file if the group can read its directory.
+func likeDirectory(f *os.File) error {
+	dir, err := os.Stat(filepath.Dir(f.Name()))
+	if err != nil {
+		return err
+	}
+	return f.Chmod(0o600 | dir.Mode()&0o040)
+}
+
 // Remove removes a file if it exists, and syncs its directory.
 func Remove(path string) error {
 	err := os.Remove(path)
@@ -70,7 +95,7 @@ func Rename(from, to string) error {
 	return atomicfile.SyncDir(filepath.Dir(to))
 }
 
-// Copy is like Write for the content of the file from. It does nothing if that file does not exist.
+// Copy is like WriteData for the content of the file from. It does nothing if that file does not exist.
 func Copy(from, to string) error {
 	source, err := os.Open(from)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -81,7 +106,7 @@ func Copy(from, to string) error {
 		return fmt.Errorf("copy file: %w", err)
 	}
 	defer source.Close()
-	return atomicfile.Replace(to, source, 0o600, nil)
+	return atomicfile.Replace(to, source, 0o600, likeDirectory)
 }
 
 // Resolve returns path with symbolic links resolved. Unlike filepath.EvalSymlinks, it also works if the file

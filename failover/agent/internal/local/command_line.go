@@ -106,5 +106,5 @@ func ForgetOwnOptions(dataDir string) error {
 	if without == string(content) {
 		return nil
 	}
-	return disk.Write(path, []byte(without))
+	return disk.WriteData(path, []byte(without))
 }
