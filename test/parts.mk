@@ -85,7 +85,7 @@ part-migration: build
 	$(GOTEST) -timeout 30m ./test/migration
 
 part-packages: build packages-deps hooks-deps
-	$(GOTEST) -timeout 40m ./test/packages -skip '^TestMonth|^TestFromPacemaker|^TestMajor'
+	$(GOTEST) -timeout 40m ./test/packages -skip '^TestMonth|^TestFromPacemaker|^TestMajor|^TestLives'
 
 part-procedures: build packages-deps pacemaker-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMonth|^TestFromPacemaker'
@@ -102,6 +102,15 @@ part-conversion: major-deps deps-regress
 
 part-major-faults: build major-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajorInterrupted'
+
+# Each run draws other lives, unless LIFE_SEED is set. Both parts, and a second try, get the same seed.
+LIFE_SEED := $(or $(LIFE_SEED),$(shell date +%s))
+LIVES      = $(GOTEST) -timeout 40m ./test/packages -parallel 2 -life-seed $(LIFE_SEED)
+part-lives: build major-deps
+	$(LIVES) -run '^TestLives$$/0[1-6]'
+
+part-more-lives: build major-deps
+	$(LIVES) -run '^TestLives$$/(0[7-9]|1[0-2])'
 
 part-storage: build deps-test deps-failover
 	$(GOTEST) -timeout 40m ./test/storage -skip '^TestReal'

@@ -6,6 +6,7 @@
 //   - the ten steps of docs/installation-by-hand.md on three hosts;
 //   - upgrading those hosts while a client writes;
 //   - the routine tasks of docs/administration.md, with the commands of the manual, while a client writes;
+//   - drawn servers in four layouts, and their lives from pgproxy init to the uninstallation;
 //   - the steps of docs/migrate-pacemaker.md on three hosts with a real Pacemaker;
 //   - the manual's hooks for mail and Alertmanager, with Exim and Alertmanager;
 //   - the container image.

@@ -29,16 +29,21 @@ func readSteps(t *testing.T, page, heading string) []step {
 	}
 	_, text, _ := strings.Cut(string(whole), "\n## "+heading+"\n")
 	text, _, _ = strings.Cut(text, "\n## ")
-	var all []step
+	all := boldSteps(t, text)
+	if len(all) != 10 {
+		t.Fatalf("%d steps in docs/%s, want ten", len(all), page)
+	}
+	return all
+}
+
+// boldSteps returns the steps of a text in which each begins with its number in bold.
+func boldSteps(t *testing.T, text string) (all []step) {
 	for i, part := range regexp.MustCompile(`(?m)^\*\*\d+\. `).Split(text, -1)[1:] {
 		s := step{t: t, number: i + 1}
 		for _, m := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$|((?:^    [^\n]*\n)+)").FindAllStringSubmatch(part, -1) {
 			s.blocks = append(s.blocks, m[1]+regexp.MustCompile(`(?m)^    `).ReplaceAllString(m[2], ""))
 		}
 		all = append(all, s)
-	}
-	if len(all) != 10 {
-		t.Fatalf("%d steps in docs/%s, want ten", len(all), page)
 	}
 	return all
 }

@@ -48,11 +48,15 @@ type machine struct {
 const bootScript = `
 set -e
 mount --make-rprivate /
-mount -t tmpfs tmpfs "$DIR/written" # it waits for no disk
-mkdir "$DIR/written/files" "$DIR/written/work"
+if [ -n "$DISK" ]; then mount --bind "$DISK" "$DIR/written"; else mount -t tmpfs tmpfs "$DIR/written"; fi # it waits for no disk
+mkdir -p "$DIR/written/files" "$DIR/written/work"
 # Else no directory of the clean Debian can be renamed, and pgproxy renames the one of a server that is copied again.
 mount -t overlay overlay -o "redirect_dir=on,lowerdir=$LOWER,upperdir=$DIR/written/files,workdir=$DIR/written/work" "$DIR/root"
 if [ -n "$SHARED" ]; then mkdir -p "$DIR/root$SHARED"; mount --bind -o ro "$SHARED" "$DIR/root$SHARED"; fi
+if [ -n "$DISK" ]; then
+	mount --bind -m "$DISK/second" "$DIR/root/disk"
+	mount --bind -m "$DISK/../nfs" "$DIR/root/nfs"
+fi
 mount -t tmpfs -o mode=755 tmpfs "$DIR/cgroup"
 mount -t cgroup2 cgroup2 "$DIR/cgroup"
 mkdir "$DIR/cgroup/$GROUP"
@@ -71,10 +75,12 @@ exec unshare --cgroup sh -ec '
 	mkdir dev/shm dev/pts
 	mount -t tmpfs tmpfs dev/shm
 	mount -t tmpfs -o mode=755 tmpfs run
+	cat proc/sys/kernel/random/uuid >dev/.boot_id # the agent recognizes a reboot by it
+	mount --bind dev/.boot_id proc/sys/kernel/random/boot_id
 	echo "$NAME" >etc/hostname
 	echo "127.0.0.1 localhost $NAME" >etc/hosts
 	pivot_root . mnt
-	exec env -i container=pgproxy-test PATH=/usr/sbin:/usr/bin chroot . sh -ec "umount -l /mnt; exec /lib/systemd/systemd"
+	exec env -i container=pgproxy-test PATH=/usr/sbin:/usr/bin chroot . sh -ec "umount -l /mnt; ${BEFORE:-true}; exec /lib/systemd/systemd"
 '`
 
 // network creates the network for the hosts of the manual, in which h1, h2 and h3 are 10.77.0.11 to
@@ -107,6 +113,19 @@ func boot(t *testing.T, lab *netlab.Lab, name, debian string) *machine {
 // bootOn is like boot, but uses the network namespace of host.
 func bootOn(t *testing.T, host *netlab.Host, name, debian string) *machine {
 	t.Helper()
+	return bootFrom(t, host, name, debian, disk{})
+}
+
+// A disk keeps a machine's files for its next boot. With the zero value, they end with the machine.
+type disk struct {
+	holder int    // PID of the process whose mount namespace has dir
+	dir    string // Its subdirectory "second" is the machine's /disk, and the directory "nfs" next to it is /nfs.
+	before string // command that runs on the machine before systemd
+}
+
+// bootFrom is like bootOn, but writes the machine's files to d.
+func bootFrom(t *testing.T, host *netlab.Host, name, debian string, d disk) *machine {
+	t.Helper()
 	if _, err := os.Stat(debian); err != nil {
 		t.Fatalf("no clean Debian (make packages-deps makes it): %v", err)
 	}
@@ -120,8 +139,13 @@ func bootOn(t *testing.T, host *netlab.Host, name, debian string) *machine {
 			t.Fatal(err)
 		}
 	}
-	cmd := host.Command(context.WithoutCancel(t.Context()), "unshare", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child=KILL", "sh", "-c", bootScript)
-	cmd.Env = append(os.Environ(), "LOWER="+lower, "DIR="+dir, "GROUP="+host.Namespace(), "NAME="+name, "SHARED="+realOtherVersions())
+	args := []string{"unshare", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child=KILL", "sh", "-c", bootScript}
+	if d.holder != 0 {
+		args = append([]string{"nsenter", "--target", strconv.Itoa(d.holder), "--mount"}, args...)
+	}
+	cmd := host.Command(context.WithoutCancel(t.Context()), args[0], args[1:]...)
+	cmd.Env = append(os.Environ(), "LOWER="+lower, "DIR="+dir, "GROUP="+host.Namespace()+"-"+filepath.Base(dir), "NAME="+name,
+		"SHARED="+realOtherVersions(), "DISK="+d.dir, "BEFORE="+d.before)
 	var said bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &said, &said
 	if err := cmd.Start(); err != nil {
@@ -170,6 +194,23 @@ func bootOn(t *testing.T, host *netlab.Host, name, debian string) *machine {
 	return m
 }
 
+// kill ends all processes of the machine at once.
+func (m *machine) kill() {
+	m.t.Helper()
+	if err := syscall.Kill(m.init, syscall.SIGKILL); err != nil {
+		m.t.Fatal(err)
+	}
+	<-m.ended
+	m.init = 0
+}
+
+// stopUnits stops all units as a shutdown does, but leaves systemd running, because it shares the test's kernel.
+func (m *machine) stopUnits() {
+	m.t.Helper()
+	m.runWithInput("[Unit]\nDefaultDependencies=no\nRequires=shutdown.target\nAfter=shutdown.target\n",
+		"cat >/run/systemd/system/down.target && systemctl start down.target && ! systemctl is-active pgproxy")
+}
+
 // command returns a command that runs line in a root shell on the machine, without a terminal.
 func (m *machine) command(ctx context.Context, line string) *exec.Cmd {
 	return exec.CommandContext(ctx, "nsenter", "--target", strconv.Itoa(m.init), "--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup",
@@ -178,8 +219,11 @@ func (m *machine) command(ctx context.Context, line string) *exec.Cmd {
 }
 
 // try runs a shell command with typed as its input, and returns its combined output.
-func (m *machine) try(typed, line string) (string, error) {
-	ctx, cancel := context.WithTimeout(m.t.Context(), patience)
+func (m *machine) try(typed, line string) (string, error) { return m.tryFor(patience, typed, line) }
+
+// tryFor is like try, with another timeout.
+func (m *machine) tryFor(timeout time.Duration, typed, line string) (string, error) {
+	ctx, cancel := context.WithTimeout(m.t.Context(), timeout)
 	defer cancel()
 	cmd := m.command(ctx, line)
 	cmd.Stdin = strings.NewReader(typed)

@@ -4,7 +4,6 @@ import (
 	"maps"
 	"regexp"
 	"slices"
-	"syscall"
 	"testing"
 	"time"
 
@@ -188,11 +187,7 @@ func (s *site) onNetwork(name, script string) {
 // which has no statement timeout, sees its connection close.
 func (s *site) powerOff(name string, m *machine) {
 	s.t.Helper()
-	if err := syscall.Kill(m.init, syscall.SIGKILL); err != nil {
-		s.t.Fatal(err)
-	}
-	<-m.ended
-	m.init = 0
+	m.kill()
 	if err := s.nets[name].Cut(); err != nil {
 		s.t.Fatal(err)
 	}

@@ -49,6 +49,20 @@ func documented(t *testing.T, page, heading, begin string) string {
 // that is added to the manual cannot stay untested.
 func readProcedure(t *testing.T, page, heading string) *procedure {
 	t.Helper()
+	p := readSomeSteps(t, page, heading)
+	t.Cleanup(func() {
+		for number := range p.blocks {
+			if !p.used[number] && !t.Failed() && !t.Skipped() {
+				t.Errorf("the test does not follow step %d of %q", number, heading)
+			}
+		}
+	})
+	return p
+}
+
+// readSomeSteps is like readProcedure, for a test that may end without some of the steps.
+func readSomeSteps(t *testing.T, page, heading string) *procedure {
+	t.Helper()
 	p := &procedure{t: t, heading: heading, blocks: map[int]string{}, used: map[int]bool{}}
 	number := 0
 	for line := range strings.Lines(section(t, page, heading)) {
@@ -60,13 +74,6 @@ func readProcedure(t *testing.T, page, heading string) *procedure {
 			p.blocks[number] += code
 		}
 	}
-	t.Cleanup(func() {
-		for number := range p.blocks {
-			if !p.used[number] && !t.Failed() {
-				t.Errorf("the test does not follow step %d of %q", number, heading)
-			}
-		}
-	})
 	return p
 }
 

@@ -24,9 +24,7 @@ func TestShutdownSwitchesOver(t *testing.T) {
 		t.Errorf("check prints:\n%swant %q", got, note)
 	}
 
-	// This stops all units as a shutdown does, but leaves systemd running, because it shares the test's kernel.
-	h1.runWithInput("[Unit]\nDefaultDependencies=no\nRequires=shutdown.target\nAfter=shutdown.target\n", "cat >/run/systemd/system/down.target")
-	h1.run("systemctl start down.target && ! systemctl is-active pgproxy")
+	h1.stopUnits()
 	h2.wait("h2 is the primary", "", "pgproxy history | grep 'shutting down'")
 	h2.wait("a client writes", "", "PGPASSWORD="+password+" psql -h 10.77.0.100 -p 9999 -U app -c 'CREATE TABLE IF NOT EXISTS after ()'")
 }

@@ -1,0 +1,181 @@
+package packages
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// setSize is the number of lives that one seed draws.
+const setSize = 12
+
+// A deck has the values of one property. It is dealt repeatedly to the lives of a set, so a value that it lists twice
+// is twice as frequent. No two decks have the same value.
+type deck []string
+
+// absent begins the value of a life that lacks something.
+const absent = "no-"
+
+// sometimes returns the deck of a value that n of the twelve lives have.
+func sometimes(value string, n int) deck {
+	return slices.Concat(slices.Repeat(deck{value}, n), slices.Repeat(deck{absent + value}, setSize-n))
+}
+
+// serverDecks describe the server. testdata/life/host.sh implements most values.
+var serverDecks = []deck{
+	{"debian", "pgdg", "red-hat", "own-build"},
+	{"three-hosts", "three-hosts", "two-hosts"},
+	{"cp", "pgbackrest", "no-archive"},
+	{"tls-with-settings", "tls-apart", "no-tls"}, // the place of the certificate
+	{"locale-c", "locale-german", "locale-icu"},
+	{"to-17", "to-18"},             // the version after the major upgrade
+	sometimes("archive-shared", 6), // with config set, and otherwise in the files
+	sometimes("mount-point", 3),
+	sometimes("linked-wal", 6),
+	sometimes("tablespace", 6),
+	sometimes("group-access", 6),
+}
+
+// decks returns the decks of the server, its data and its steps.
+func decks() []deck {
+	all := slices.Clone(serverDecks)
+	for _, kind := range dataKinds {
+		all = append(all, sometimes(kind.name, 9))
+	}
+	for _, s := range lifeSteps {
+		all = append(all, sometimes(s.name, s.lives))
+	}
+	return all
+}
+
+// A draw is the values of one life. Its steps are in the order in which they run.
+type draw []string
+
+func (d draw) has(value string) bool { return slices.Contains(d, value) }
+
+// String returns the form that the flag -life takes.
+func (d draw) String() string {
+	return strings.Join(slices.DeleteFunc(slices.Clone(d), func(v string) bool { return strings.HasPrefix(v, absent) }), ",")
+}
+
+func (d draw) steps() (steps []lifeStep) {
+	for _, value := range d {
+		if i := slices.IndexFunc(lifeSteps, func(s lifeStep) bool { return s.name == value }); i >= 0 {
+			steps = append(steps, lifeSteps[i])
+		}
+	}
+	return steps
+}
+
+// parseDraw is the inverse of String.
+func parseDraw(text string) (draw, error) {
+	d, all := draw(strings.Split(text, ",")), decks()
+	for _, value := range d {
+		if !slices.ContainsFunc(all, func(k deck) bool { return slices.Contains(k, value) }) {
+			return nil, fmt.Errorf("a life has no value %q", value)
+		}
+	}
+	return d, nil
+}
+
+// upgraded are the values that each set has in a life whose major upgrade is not refused.
+var upgraded = []string{"debian", "pgdg", "red-hat", "own-build", "cp", "pgbackrest", "linked-wal", "tablespace", "rollback", "to-17", "to-18"}
+
+// drawSet returns the lives of a seed. Together they have every value.
+func drawSet(seed uint64) []draw {
+	for random := rand.New(rand.NewPCG(seed, 0)); ; {
+		set := dealSet(random)
+		if !slices.ContainsFunc(upgraded, func(value string) bool {
+			return !slices.ContainsFunc(set, func(d draw) bool { return d.has(value) && d.upgradable() })
+		}) {
+			return set
+		}
+	}
+}
+
+func dealSet(random *rand.Rand) []draw {
+	set := make([]draw, setSize)
+	for _, k := range decks() {
+		for i, value := range deal(random, k, set) {
+			set[i] = append(set[i], value)
+		}
+	}
+	for _, d := range set {
+		steps := d[len(d)-len(lifeSteps):]
+		random.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
+		ordered := slices.DeleteFunc(slices.Clone(upgradeSteps), func(name string) bool { return !d.has(name) })
+		for i, name := range steps {
+			if slices.Contains(upgradeSteps, name) {
+				steps[i], ordered = ordered[0], ordered[1:]
+			}
+		}
+	}
+	return set
+}
+
+// deal returns a value of k for each life. Of several shuffles, it chooses the one that makes the most different
+// pairs with the values that the lives have already.
+func deal(random *rand.Rand, k deck, set []draw) (best []string) {
+	hand, most := slices.Repeat(k, setSize)[:setSize], -1
+	for range 30 {
+		random.Shuffle(setSize, func(i, j int) { hand[i], hand[j] = hand[j], hand[i] })
+		pairs := map[[2]string]bool{}
+		for i, d := range set {
+			for _, value := range d {
+				pairs[[2]string{value, hand[i]}] = true
+			}
+		}
+		if len(pairs) > most {
+			best, most = slices.Clone(hand), len(pairs)
+		}
+	}
+	return best
+}
+
+// TestDrawsReachEveryPair checks that each seed draws every value, and that a few seeds draw every pair of values, and
+// every step directly after every other.
+func TestDrawsReachEveryPair(t *testing.T) {
+	t.Parallel()
+	const seeds = 20
+	all, together, adjacent := decks(), map[[2]string]bool{}, map[[2]string]bool{}
+	for seed := range uint64(seeds) {
+		set := drawSet(seed)
+		for _, value := range slices.Concat(all...) {
+			if !slices.ContainsFunc(set, func(d draw) bool { return d.has(value) }) {
+				t.Errorf("no life of seed %d has %s", seed, value)
+			}
+		}
+		for _, d := range set {
+			if again, err := parseDraw(d.String()); err != nil || again.String() != d.String() {
+				t.Errorf("parseDraw(%q) = %q, %v", d, again, err)
+			}
+			for _, a := range d {
+				for _, b := range d {
+					together[[2]string{a, b}] = true
+				}
+			}
+			for steps := d.steps(); len(steps) > 1; steps = steps[1:] {
+				adjacent[[2]string{steps[0].name, steps[1].name}] = true
+			}
+		}
+	}
+	for i, k := range all {
+		for _, a := range slices.Compact(slices.Clone(k)) {
+			for _, b := range slices.Compact(slices.Concat(all[i+1:]...)) {
+				if !together[[2]string{a, b}] {
+					t.Errorf("no life of %d seeds has both %s and %s", seeds, a, b)
+				}
+			}
+		}
+	}
+	for _, a := range lifeSteps {
+		for _, b := range lifeSteps {
+			i, j := slices.Index(upgradeSteps, a.name), slices.Index(upgradeSteps, b.name)
+			if possible := i < 0 || j < 0 || j == i+1; possible && a.name != b.name && !adjacent[[2]string{a.name, b.name}] {
+				t.Errorf("no life of %d seeds has %s directly after %s", seeds, b.name, a.name)
+			}
+		}
+	}
+}

@@ -1,0 +1,187 @@
+package packages
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/testing/await"
+)
+
+// A lifeStep is an event in a life. It begins with a healthy cluster, and life.check follows it.
+type lifeStep struct {
+	name  string
+	lives int // how many of the twelve lives have the step
+	do    func(*life)
+}
+
+var lifeSteps = []lifeStep{
+	{"config-set", 7, (*life).configSet},
+	{"failover", 8, (*life).failover},
+	{"restart", 5, (*life).restart},
+	{"recover", 8, (*life).recover},
+	{"reboot", 7, (*life).reboot},
+	{"replace-host", 6, (*life).replaceHost},
+	{"point-in-time", 7, (*life).pointInTime},
+	{"minor-upgrade", 5, (*life).minorUpgrade},
+	{"rollback", 4, (*life).rollback},
+	{"major-upgrade", 12, (*life).majorUpgrade},
+	{"finish", 12, (*life).finish},
+}
+
+// firstServer boots the hosts, and creates the server on h1 that is in use before pgproxy.
+func (l *life) firstServer() {
+	names := []string{"h1", "h2", "h3"}
+	if l.has("two-hosts") {
+		names = names[:2]
+	}
+	l.newHosts(names...)
+	l.sh("h1", "first_server")
+	l.createData()
+	l.changeData(addressOf("h1") + ":5432")
+	var err error
+	if l.want.settings, err = l.readSettings("h1"); err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+func (l *life) initAndJoin() {
+	_, initialize, _ := threeCommands(l.t)
+	l.everywhere("dpkg -i " + downloaded)
+	joins := printedJoins(l.t, l.sh("h1", initialize+" --yes"), 2)
+	l.want.settings["wal_log_hints"] = "on" // pg_rewind needs it, so init sets it.
+	for i, name := range l.standbys() {
+		l.sh(name, "prepare_standby; "+joins[i]+" --yes")
+	}
+	if !l.archives() {
+		return
+	}
+	if l.has("archive-shared") {
+		command := strings.TrimSpace(l.sh("h1", "archive_command"))
+		set := documented(l.t, "backups.md", "WAL archiving", "sudo pgproxy config set")
+		l.command("h1", strings.Replace(set, "...", command, 1))
+		l.want.settings["archive_mode"], l.want.settings["archive_command"] = "on", l.withoutVersion(command)
+		l.want.effects = []string{"archive_hole"} // The restart promotes a standby of a primary that did not archive.
+	}
+	l.takeBackup()
+}
+
+// configSet raises a limit, which needs a restart, and changes keys of pgproxy.
+func (l *life) configSet() {
+	set := documented(l.t, "administration.md", "Change PostgreSQL settings", "sudo pgproxy config set")
+	l.command(l.oneOf(l.names()), set+" postgresql.work_mem=7MB pool.size=17 failover.synchronous=on")
+	l.want.settings["max_connections"], l.want.settings["shared_buffers"], l.want.settings["work_mem"] = "150", "160MB", "7MB"
+	l.want.shared = []string{"size: 17", `synchronous: "?on`}
+}
+
+func (l *life) failover() {
+	l.sh(l.primary, "kill -9 $(head -n 1 $DATA/postmaster.pid)")
+	l.awaitOtherPrimary(l.primary)
+	l.want.effects = []string{"archive_hole"}
+}
+
+// awaitOtherPrimary waits until all hosts see a primary, which must not be the named one.
+func (l *life) awaitOtherPrimary(old string) {
+	l.t.Helper()
+	l.onEach("sees another primary than "+old, func(name string) error {
+		s, err := l.status(name)
+		if now := s.primary(); err == nil && (now == "" || now == old) {
+			err = fmt.Errorf("the primary is %q, with the problems %+v", now, s.Trouble)
+		}
+		return err
+	})
+}
+
+func (l *life) restart() {
+	l.replacesEach(l.names(), "head -n 3 $DATA/postmaster.pid", func() {
+		l.command(l.oneOf(l.names()), documented(l.t, "administration.md", "Rolling restart", "pgproxy restart")+" --yes")
+	})
+}
+
+func (l *life) recover() {
+	command, name := documented(l.t, "administration.md", "Rebuild a server", "pgproxy recover"), l.oneOf(l.standbys())
+	l.replacesEach([]string{name}, "stat -c %z $DATA/PG_VERSION", func() {
+		l.command(l.oneOf(l.names()), strings.Replace(command, "h1", name, 1)+" --yes")
+	})
+}
+
+// replacesEach checks that a step changes the output of a command on each of the named hosts.
+func (l *life) replacesEach(names []string, command string, step func()) {
+	l.t.Helper()
+	before := map[string]string{}
+	for _, name := range names {
+		before[name] = l.sh(name, command)
+	}
+	step()
+	for _, name := range names {
+		if l.sh(name, command) == before[name] {
+			l.t.Fatalf("%s still prints %q on %s", command, before[name], name)
+		}
+	}
+}
+
+// reboot reboots a host in order. A primary moves to another host first.
+func (l *life) reboot() {
+	name := l.oneOf([]string{l.primary, l.oneOf(l.standbys())})
+	l.shutDown(name)
+	l.awaitOtherPrimary(name)
+	l.powerOn(name)
+}
+
+// replaceHost loses a host for good. If that leaves the standby of two hosts, status advises a takeover.
+func (l *life) replaceHost() {
+	p, lost := readProcedure(l.t, "administration.md", "Replace a host"), l.oneOf([]string{l.primary, l.oneOf(l.standbys())})
+	l.powerOff(lost)
+	other := l.oneOf(l.names())
+	if l.has("two-hosts") && lost == l.primary {
+		var advised string
+		l.until("status advises a takeover", func() error {
+			out, _ := l.hosts[other].try("", "pgproxy status | grep 'run pgproxy takeover here'")
+			advised = advice.FindString(out)
+			return await.Equal(advised, "pgproxy takeover")
+		})
+		l.command(other, advised+" --yes")
+	}
+	if l.awaitOtherPrimary(lost); lost == l.primary {
+		l.want.effects = []string{"archive_hole"}
+	}
+	l.until(lost+" is reported as down", func() error { return l.succeeds(other, "pgproxy nodes | grep '^"+lost+" .* down '") })
+	l.newHosts(lost)
+	l.sh(lost, "prepare_standby; cd; "+p.step(2))
+	token := regexp.MustCompile(`--token (\w+)`).FindStringSubmatch(l.sh(other, p.step(3)))
+	if token == nil {
+		l.t.Fatal("pgproxy token has printed no token")
+	}
+	l.sh(lost, p.step(4, "10.77.0.11", addressOf(other), "TOKEN", token[1]+" --yes"))
+}
+
+// minorUpgrade replaces the programs on each host. checkFiles finds a server that still runs the old ones.
+func (l *life) minorUpgrade() {
+	p := readProcedure(l.t, "upgrades.md", "PostgreSQL minor upgrade")
+	withApt, promote := p.step(1), p.step(2)
+	update := func(name string) {
+		if l.has("debian") && l.version == 15 {
+			l.hosts[name].follow("y\n", offerUpdate+"\n"+withApt)
+		} else {
+			l.sh(name, "update_programs")
+		}
+		l.until("the status is clean", func() error { return l.checkStatus(name) })
+	}
+	primary, standbys := l.primary, l.standbys()
+	for _, name := range standbys {
+		update(name)
+	}
+	if _, err := l.hosts[primary].try("", "systemctl is-active "+l.unit); err == nil {
+		l.sh(primary, strings.Replace(promote, "h2", l.oneOf(standbys), 1))
+	}
+	update(primary)
+	l.command(primary, p.step(4))
+}
+
+// powerCut switches all hosts off at the same moment, and on again.
+func (l *life) powerCut() {
+	names := l.names()
+	l.powerOff(names...)
+	l.powerOn(names...)
+	l.want.unloggedLost = true
+}
