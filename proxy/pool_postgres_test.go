@@ -36,7 +36,7 @@ func realPools(t *testing.T) (*pool.Pool, *backend.Connector, cluster.Backend, *
 	cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1
 	to := testConnector(t)
 	p := pool.New(cfg.pools(), pool.Deps{
-		Cluster: log, Lease: unlimitedLease{}, RequestProbe: func(string) {}, Nudge: func() {}, Waited: func(int, time.Duration) {},
+		Cluster: log, Lease: unlimitedLease{}, RequestProbe: func(string) {}, Nudge: func() {}, Waited: func(time.Duration) {},
 		Connect: func(ctx context.Context, b cluster.Backend, t *pool.PrimaryTerm, r *pool.Request) (*pool.BackendConn, error) {
 			return connectFor(ctx, to, b, t, r)
 		},

@@ -95,7 +95,7 @@ func testSettings(cfg Config, limits ...Limit) Settings {
 // testDeps returns Deps whose notification callbacks do nothing.
 func testDeps(st *fakeCluster, connect connector) Deps {
 	return Deps{
-		Cluster: st, Lease: st, Connect: connect, RequestProbe: func(string) {}, Nudge: func() {}, Waited: func(int, time.Duration) {},
+		Cluster: st, Lease: st, Connect: connect, RequestProbe: func(string) {}, Nudge: func() {}, Waited: func(time.Duration) {},
 		GoesOn: func(context.Context, string, uint64) bool { return true }, Log: slog.New(slog.DiscardHandler),
 	}
 }

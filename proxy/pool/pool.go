@@ -35,9 +35,11 @@ type Deps struct {
 	// GoesOn reports whether a server is still running and has not been restarted. began is the server's
 	// start time, as recorded in BackendConn.Started. GoesOn must apply its own timeout.
 	GoesOn func(ctx context.Context, backend string, began uint64) bool
-	Waited func(shard int, d time.Duration) // records how long a request waited; shard is Requester.Shard
-	Nudge  func()                           // called when the result of BarrierAcknowledged changes; must not block
-	Log    *slog.Logger
+	Waited func(time.Duration) // records how long a request waited for its connection
+	// WaitedIn replaces Waited if it is set. It also gets Requester.Shard, so that event loops need not share a counter.
+	WaitedIn func(shard int, d time.Duration)
+	Nudge    func() // called when the result of BarrierAcknowledged changes; must not block
+	Log      *slog.Logger
 }
 
 // Settings holds the limits and timeouts of a Pool. Configure can change them at any time.
@@ -148,6 +150,9 @@ type grant struct {
 
 // New returns an empty Pool. It opens no connections until the first request.
 func New(cfg Settings, deps Deps) *Pool {
+	if deps.WaitedIn == nil {
+		deps.WaitedIn = func(_ int, d time.Duration) { deps.Waited(d) }
+	}
 	p := &Pool{deps: deps, wake: notify.NewSignal()}
 	p.mu.cfg = cfg
 	p.mu.byName, p.mu.arrivals = make(map[string]*backendPool), 1<<32

@@ -25,7 +25,7 @@ type Requester struct {
 	// Worker identifies the event loop that reads the client's connections. The pool prefers server
 	// connections that the same loop already reads. If Worker is nil, there is no preference.
 	Worker any
-	Shard  int // selects the counters that Deps.Waited updates
+	Shard  int // selects the counters that Deps.WaitedIn updates
 	Login  any // login data for Deps.Connect; opaque to the pool
 }
 

@@ -129,7 +129,7 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, unusable *BackendConn)
 	select {
 	case g := <-w.grant: // usually the grant is immediate and no timer is needed
 		if g.err == nil {
-			p.deps.Waited(w.request.Shard, 0)
+			p.deps.WaitedIn(w.request.Shard, 0)
 		}
 		return g
 	default:
@@ -175,7 +175,7 @@ func (w *Waiter) end() { w.servedFrom, w.state, w.at = w.state, waiterServed, ni
 func (w *Waiter) recordWaitTime() {
 	switch w.servedFrom {
 	case awaitsConn, awaitsLogin:
-		w.parent.deps.Waited(w.request.Shard, time.Since(w.queuedAt))
+		w.parent.deps.WaitedIn(w.request.Shard, time.Since(w.queuedAt))
 	case waiterNew, awaitsPrimary, waiterServed:
 	}
 }

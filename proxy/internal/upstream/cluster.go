@@ -164,7 +164,7 @@ func New(s *Settings, deps Deps) (*Cluster, error) {
 		GoesOn: func(ctx context.Context, backend string, began uint64) bool {
 			return c.StillRunning(ctx, backend, began)
 		},
-		Waited: c.Metrics.PoolWaited,
+		WaitedIn: c.Metrics.PoolWaited,
 	})
 	c.Cancels = cancel.NewSender(c.State, c.Connector, deps.Log)
 	c.writes = consistency.NewWriteTracker(func() uint64 { return c.Sampler.Mark() })
