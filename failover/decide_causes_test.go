@@ -107,8 +107,8 @@ func TestOlderMembersGetSentences(t *testing.T) {
 // TestDecisionsArePublic checks that the status page shows the reasons of all events in the scripts. A reason needs
 // a code for that, unless the frozen phrases of package public cover it.
 func TestDecisionsArePublic(t *testing.T) {
-	// foreign matches the error messages that the scripts invent for agents and servers.
-	foreign := regexp.MustCompile(`it did not work|its disk is full|its data_dir takes|too little space|connection refused$`)
+	// foreign matches the error messages that the scripts invent for agents and servers, and the names of processes.
+	foreign := regexp.MustCompile(`it did not work|its disk is full|its data_dir takes|too little space|use the DRBD disk|connection refused$`)
 	checked := 0
 	runScripts(t, cluster.Format, func(pos string, s *cluster.State) {
 		for i, e := range diagnosis.PublicState(s).Events {

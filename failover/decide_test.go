@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
@@ -175,6 +176,7 @@ func (s *script) operator(t *testing.T, d *datadriven.TestData) string {
 			c.Kind, c.Backend, c.Renew, c.Timeline, c.SystemID = cluster.KindAdoptPrimary, w[1], true, 1, 7
 		case "downgrade":
 			c.Kind, c.Backend, c.Due, c.Expect = cluster.KindDowngrade, w[1], w[1:], s.state.Epoch
+			c.Cause = &cause.Cause{Code: cause.Ordered, Operator: "root"}
 		case "accept":
 			c.Kind, c.Backend = cluster.KindAcceptLoss, w[1]
 		case "remove":

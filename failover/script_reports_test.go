@@ -401,7 +401,7 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 		case "was-full":
 			l.RecentlyFull = true
 		case "read-only-disk":
-			l.Storage = "its file system is read-only"
+			l.Storage = "the file system of /data is read-only"
 		case "disk-user":
 			l.Disk = &cluster.LocalDisk{Resource: "r0", State: "UpToDate", Users: value}
 		case "wal-stalled":

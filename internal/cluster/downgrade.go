@@ -48,6 +48,9 @@ func (s *State) Forsaken(backend string) bool {
 	return s.Upgrade != nil && s.Upgrade.Downgraded && s.Upgrade.SetAside == backend
 }
 
+// downgradeReason is Upgrade.Failed after a downgrade. Apply stores it, so it must never change.
+const downgradeReason = "the cluster has returned to the old major version, without the commits since the upgrade"
+
 // downgrade handles KindDowngrade. In this one entry, the old data and settings become the cluster's again, the new
 // version's primary is quarantined, and a failover to b begins (S14).
 func (e *edit) downgrade(b *Backend, c Command) error {
@@ -72,7 +75,7 @@ func (e *edit) downgrade(b *Backend, c Command) error {
 		return err
 	}
 	u := *e.Upgrade
-	u.Committed, u.Downgraded, u.Failed, u.SetAside, u.Old = false, true, why.Cause.String(), lost.Name, nil
+	u.Committed, u.Downgraded, u.Failed, u.SetAside, u.Old = false, true, downgradeReason, lost.Name, nil
 	e.Upgrade, e.Successor = &u, b.Name
 	e.replaceSettings(e.Shared.WithSettings(old.Settings))
 	e.suspendStrict()
