@@ -253,7 +253,8 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 				SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND (slot_type = 'logical' OR starts_with(slot_name, '`+plan.SlotPrefix+`')))),
 		current_setting('synchronous_standby_names'),
 		(SELECT string_agg(name, ', ') FROM pg_settings WHERE name LIKE 'recovery_target%' AND name NOT IN ('recovery_target_timeline',
-			'recovery_target_action', 'recovery_target_inclusive') AND setting <> '' AND NOT pg_is_in_recovery()),
+			'recovery_target_action', 'recovery_target_inclusive') AND setting <> '' AND NOT pg_is_in_recovery()
+			AND NOT pending_restart), -- a target that has been removed stays in effect until the next start
 		(SELECT source = 'command line' FROM pg_settings WHERE name = 'synchronous_standby_names'),
 		current_setting('server_version_num')`)
 	if err != nil {
