@@ -46,7 +46,7 @@ func (t restartTest) awaitProblem(h *rig.Host, kind string, server *rig.Host) {
 }
 
 // needLocale creates a database with an index whose locale only the given hosts have. The servers must have been
-// started with LOCPATH=.., so that each one looks for locales beside its own data directory.
+// started with LOCPATH=.., so that each one looks for locales next to its own data directory.
 func (t *slotsTest) needLocale(primary *rig.Host, hosts ...*rig.Host) {
 	t.Helper()
 	for _, h := range hosts {
