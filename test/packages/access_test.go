@@ -138,6 +138,7 @@ func (c *accessCheck) compare(when, host string) {
 // ports. With the last rules, it also compares them on a host that has joined and was promoted.
 func TestAccessIsKept(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	seed := cmp.Or(*accessSeed, uint64(time.Now().UnixNano()))
 	t.Logf("seed %d", seed)
 	random, lab := rand.New(rand.NewPCG(seed, 0)), network(t)
@@ -206,6 +207,7 @@ func certificate(port string) string {
 // the server's access rules. One host has joined it with the current release.
 func TestUpdateAfterEarlierInit(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	lab, earlier := network(t), oldDeb(t, "3513649a")
 	deb, _ := newDeb(t)
 	client, err := lab.Add("client", "10.77.0.50/24")

@@ -185,6 +185,7 @@ func (s *inUse) setUp(e example) {
 // failover, the loss of a host, a replacement host and a witness follow.
 func TestExistingInstallations(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	for _, e := range []example{
 		{"Three hosts in place of pgpool-II", "9999", []string{"h2", "h3"}, 1, "any 1 of its hosts", true, (*inUse).likePgpool},
 		{"Two hosts and another port", "5433", []string{"h2"}, 1, "takeover --accept-loss", false, func(*inUse) {}},
@@ -242,6 +243,7 @@ func TestExistingInstallations(t *testing.T) {
 // TestToolsAfterInit runs the usual tools on a server that systemd has started, and on one that the agent has started.
 func TestToolsAfterInit(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	lab := network(t)
 	m := bootWithPackage(t, lab, "h1")
 	if _, err := lab.Add("other", "10.77.0.99/24"); err != nil {
@@ -282,6 +284,7 @@ test "$(psql -Atc 'TABLE kept' copy$PGPORT)" = 42`)
 // the data directory. It also checks that the block follows the members, also on a host that was stopped meanwhile.
 func TestJoinIntoMountPoints(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	lab := network(t)
 	h1, h2, h3 := bootWithPackage(t, lab, "h1"), bootWithPackage(t, lab, "h2"), bootWithPackage(t, lab, "h3")
 	const prepare = "pg_dropcluster --stop 15 main; install -d -o postgres -m 700 /srv/ts; mkdir /srv/data; cd /\n"

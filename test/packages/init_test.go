@@ -146,6 +146,7 @@ func (m *machine) killAtStep(line, title string, delay time.Duration) bool {
 // The same command must then finish the set-up.
 func TestInitKilled(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	deb, _ := newDeb(t)
 	install, initialize, _ := threeCommands(t)
 	initialize = strings.TrimPrefix(initialize, "sudo ") + " --synchronous"
@@ -190,6 +191,7 @@ func TestInitKilled(t *testing.T) {
 // TestInitOnUsedServer checks the refusals of pgproxy init, and what it preserves on a server that is in use.
 func TestInitOnUsedServer(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	deb, _ := newDeb(t)
 	m := boot(t, network(t), "h1", debian)
 	m.put(deb)
@@ -250,6 +252,7 @@ func TestInitOnUsedServer(t *testing.T) {
 // TestInitInOtherPlace sets up a stopped server that no package has made, and whose settings are too low.
 func TestInitInOtherPlace(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	deb, _ := newDeb(t)
 	m := boot(t, network(t), "h1", debian)
 	m.put(deb)

@@ -125,6 +125,7 @@ func (m *machine) configure(s step, name string) {
 // it survives the loss of its primary.
 func TestTenSteps(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	deb, _ := newDeb(t)
 	c := bootThree(t, network(t), debian)
 	c.tenSteps(deb)

@@ -82,6 +82,7 @@ func (m *machine) killAtEachStep(line string, atLeast int) {
 // leave. Both commands are killed at every step.
 func TestJoinAndLeave(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	began := time.Now()
 	phase := func(name string) { t.Logf("%3.0fs %s", time.Since(began).Seconds(), name) }
 	lab := network(t)

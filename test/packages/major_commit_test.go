@@ -46,6 +46,7 @@ func (s *majorSite) refuseFinish(m *machine, reasons ...string) {
 // from just before the upgrade.
 func TestMajorSharedSettings(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	s := newArchivingSite(t)
 	h1, h2 := s.hosts["h1"], s.hosts["h2"]
 	s.onServers(func(m *machine) {
@@ -106,6 +107,7 @@ const slowBackups = `cd /usr/lib/postgresql; real=$(realpath 17); rm 17; cp -as 
 // old version. A second upgrade then succeeds, but has to give up the old version's last WAL.
 func TestMajorReturn(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	s := newArchivingSite(t)
 	h1, h2, h3 := s.hosts["h1"], s.hosts["h2"], s.hosts["h3"]
 	p := readProcedure(t, "upgrades.md", "Returning to the old version")

@@ -72,8 +72,12 @@ func newLayoutSite(t *testing.T, y majorLayout) *majorSite {
 // eachLayout runs a test for each layout.
 func eachLayout(t *testing.T, test func(t *testing.T, y majorLayout)) {
 	pgtest.Long(t)
+	t.Parallel()
 	for _, y := range majorLayouts {
-		t.Run(y.name, func(t *testing.T) { test(t, y) })
+		t.Run(y.name, func(t *testing.T) {
+			t.Parallel()
+			test(t, y)
+		})
 	}
 }
 

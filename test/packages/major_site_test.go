@@ -43,8 +43,15 @@ type majorSite struct {
 // eachShape runs a test with three servers, and with two servers and a witness.
 func eachShape(t *testing.T, test func(t *testing.T, witness bool)) {
 	pgtest.Long(t)
-	t.Run("three hosts", func(t *testing.T) { test(t, false) })
-	t.Run("witness", func(t *testing.T) { test(t, true) })
+	t.Parallel()
+	t.Run("three hosts", func(t *testing.T) {
+		t.Parallel()
+		test(t, false)
+	})
+	t.Run("witness", func(t *testing.T) {
+		t.Parallel()
+		test(t, true)
+	})
 }
 
 // newMajorSite sets up a cluster with the given version. before runs on h1 ahead of pgproxy init, which gets the

@@ -54,6 +54,7 @@ type site struct {
 // TestMonthByHand follows the manual's routine tasks on a cluster whose files list all hosts.
 func TestMonthByHand(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	s := bootSite(t)
 	s.tenSteps(s.deb)
 	s.followTasks()
@@ -62,6 +63,7 @@ func TestMonthByHand(t *testing.T) {
 // TestMonthAfterInit follows the same tasks on a cluster from init and join, in which each file lists only its host.
 func TestMonthAfterInit(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	s := bootSite(t)
 	h1 := s.hosts["h1"]
 	h1.server()

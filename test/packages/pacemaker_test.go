@@ -13,6 +13,7 @@ import (
 // then kills the primary and checks that pgproxy fails over.
 func TestFromPacemaker(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	deb, _ := newDeb(t)
 	steps := readSteps(t, "migrate-pacemaker.md", "Ten steps")
 	lab := network(t)

@@ -11,6 +11,7 @@ import (
 // that host down. The hosts have no D-Bus.
 func TestShutdownSwitchesOver(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	lab := network(t)
 	h1, h2 := bootWithPackage(t, lab, "h1"), bootWithPackage(t, lab, "h2")
 	h1.server()
