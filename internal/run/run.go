@@ -1,5 +1,5 @@
 // Package run runs the commands that an operator has configured: those of on_event and of a virtual IP, fence
-// agents, the start and stop commands of the server, and archive_command.
+// agents, the start, stop and rebuild commands of the server, and archive_command.
 //
 // The exit status alone decides whether a command has succeeded. A command may leave jobs running in the
 // background. One goroutine for each command reads its output, and ends when the last of those jobs has closed it,
@@ -35,7 +35,7 @@ type Command struct {
 	Dir     string   // working directory, or "" for that of pgproxy
 	Env     []string // environment, or nil for that of pgproxy
 	Input   []byte   // standard input
-	Timeout time.Duration
+	Timeout time.Duration // 0 for no limit
 	Keep    Privileges
 
 	// Output receives the whole output before Run returns an error, unless it is nil or a background job keeps the pipe open.
@@ -43,14 +43,18 @@ type Command struct {
 
 	DiscardStdout bool // an error includes only the standard error
 	EndWithParent bool // the kernel kills the program, but not its children, if pgproxy dies
+	EndGroup      bool // the whole process group is killed when the program exits, or if pgproxy dies
 }
 
 // Run runs the command and waits for its exit. After Timeout, or when ctx ends, it kills the command's process
 // group. An error includes the last lines of the output, and wraps an *exec.ExitError if the command has failed by
 // itself.
 func (c Command) Run(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, c.Timeout, fmt.Errorf("no result within %v", c.Timeout))
-	defer cancel()
+	if c.Timeout != 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, c.Timeout, fmt.Errorf("no result within %v", c.Timeout))
+		defer cancel()
+	}
 	r, w, err := os.Pipe()
 	if err != nil {
 		return err
@@ -67,7 +71,12 @@ func (c Command) Run(ctx context.Context) error {
 		defer r.Close()
 		_, _ = io.Copy(to, r) // Neither the pipe nor tail can fail.
 	}()
-	err = With(c.Keep, c.cmd(ctx, w).Run)
+	cmd := c.cmd(ctx, w)
+	if c.EndGroup {
+		err = With(c.Keep, func() error { return runWatched(cmd) })
+	} else {
+		err = With(c.Keep, cmd.Run)
+	}
 	w.Close()
 	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
 		return nil
@@ -104,6 +113,27 @@ func (c Command) cmd(ctx context.Context, output *os.File) *exec.Cmd {
 	// Kill the children too, so that none of them acts after the attempt was given up.
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	return cmd
+}
+
+// runWatched runs cmd in the process group of a shell that kills the group when its input ends. The kernel closes
+// that pipe if pgproxy dies.
+func runWatched(cmd *exec.Cmd) error {
+	watcher := exec.Command("/bin/sh", "-c", "trap '' HUP INT TERM; read _; kill -KILL 0")
+	watcher.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	// watcher keeps the pipe open until Wait.
+	if _, err := watcher.StdinPipe(); err != nil {
+		return err
+	}
+	if err := watcher.Start(); err != nil {
+		return err
+	}
+	cmd.SysProcAttr.Pgid = watcher.Process.Pid
+	cmd.Cancel = func() error { return syscall.Kill(-watcher.Process.Pid, syscall.SIGKILL) }
+	err := cmd.Run()
+	// The group exists until Wait, which reports only this kill.
+	_ = cmd.Cancel()
+	_ = watcher.Wait()
+	return err
 }
 
 // tail is an io.Writer that keeps the last errorBytes bytes.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -93,5 +94,40 @@ func TestCommandEndsWithItsChildren(t *testing.T) {
 	}
 	if _, err := io.ReadAll(f); err != nil {
 		t.Errorf("the child is still running: %v", err)
+	}
+}
+
+// TestEndGroup checks that a child of the command ends when the command exits, and when pgproxy is killed. The child
+// holds a FIFO open.
+func TestEndGroup(t *testing.T) {
+	const variable = "PGPROXY_TEST_FIFO"
+	if fifo := os.Getenv(variable); fifo != "" {
+		c := Command{Args: []string{"sh", "-c", `exec 3>"$0"; sleep 60 & ` + os.Getenv("LAST"), fifo}, EndGroup: true}
+		if err := c.Run(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		_, _ = io.Copy(io.Discard, os.Stdin) // This process must not end the group by its exit.
+		return
+	}
+	for _, last := range []string{"exit", "kill -KILL $PPID; wait"} {
+		fifo, parent := newFIFO(t), exec.Command(os.Args[0], "-test.run=^TestEndGroup$")
+		parent.Env = append(os.Environ(), variable+"="+fifo, "LAST="+last)
+		input, err := parent.StdinPipe()
+		if err := errors.Join(err, parent.Start()); err != nil {
+			t.Fatal(err)
+		}
+		f, err := os.Open(fifo)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := f.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := io.ReadAll(f); err != nil {
+			t.Errorf("after %q, the child is still running: %v", last, err)
+		}
+		f.Close()
+		input.Close()
+		_ = parent.Wait()
 	}
 }
