@@ -520,6 +520,9 @@ unrouted: allow
   # A shell command that stops the server. It requires `start_command`. If it is empty, the agent
   # sends a signal.
   #stop_command: ""
+  # A program and its arguments that restore a backup into the directory `PGDATA`. Rebuilds then
+  # run it instead of pg_basebackup. The server needs a `restore_command`.
+  #rebuild_command: []
   # The server log of a server that the agent starts with pg_ctl. If it is empty, the agent uses
   # the same file as Debian's pg_ctlcluster, or else `agent/postgresql.log` in `data_dir`.
   #log_file: ""

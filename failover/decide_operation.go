@@ -168,9 +168,9 @@ func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 }
 
 // eligible reports whether a server's status allows its promotion: it is not detached, does not need a
-// rebuild, is not being rebuilt, and has no unfinished rewind.
+// rebuild, is not being rebuilt, and has no unfinished rewind or replay of a restored backup.
 func eligible(b *cluster.Backend, l *cluster.Local) bool {
-	return !b.Rebuild && b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering && !l.Marker
+	return !b.Rebuild && b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering && !l.Marker && !l.Replaying
 }
 
 // mayStillWrite reports whether the agent of the lost primary is reporting and has not stopped the server

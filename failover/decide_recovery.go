@@ -3,15 +3,19 @@ package failover
 import "github.com/pgproxy/pgproxy/internal/cluster"
 
 // beginRebuilds starts a rebuild from a new base backup for each server that is marked as needing one and
-// whose agent is reporting. It waits until the primary is up and no failover or switchover is in progress.
+// whose agent is reporting, or whose agent asks for one. It waits until the primary is up and no failover or switchover is in progress.
 func beginRebuilds(p *pass) {
 	primary := p.state.Backend(p.state.Primary)
 	if !p.managed() || p.state.Operation != nil || primary == nil || primary.Status != cluster.StatusUp {
 		return
 	}
 	for _, b := range p.activeBackends() {
-		if b.Rebuild && b.Name != p.state.Primary && p.agentReport(b) != nil && !p.state.Forsaken(b.Name) && !p.awaitsFirstRebuild(b) {
+		switch l := p.agentReport(b); {
+		case l == nil || b.Name == p.state.Primary || p.state.Forsaken(b.Name):
+		case b.Rebuild && !p.awaitsFirstRebuild(b):
 			p.propose(cluster.Command{Kind: cluster.KindRecover, Backend: b.Name, Reason: "it is marked to be rebuilt"})
+		case !b.Rebuild && l.WantsRebuild != "" && l.Recovery == 0:
+			p.propose(cluster.Command{Kind: cluster.KindRecover, Backend: b.Name, Reason: l.WantsRebuild})
 		}
 	}
 }
@@ -30,7 +34,7 @@ func recordTimelineHistory(p *pass) {
 	})
 }
 
-// finishRebuilds records the success or failure of each rebuild that has ended.
+// finishRebuilds records the success or failure of each rebuild that has ended, and its fallback to pg_basebackup.
 func finishRebuilds(p *pass) {
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
@@ -40,9 +44,16 @@ func finishRebuilds(p *pass) {
 		}
 		o, ok := p.readyObservation(b)
 		switch {
-		case l.Rebuilt && ok && o.Role == cluster.RoleStandby && o.Streaming && p.sameCluster(o):
+		case l.WantsRebuild != "":
+			if !b.Recovery.FromPrimary && p.state.Primary != "" {
+				p.propose(cluster.Command{
+					Kind: cluster.KindRecover, Backend: b.Name, InPlace: b.Recovery.InPlace, FromPrimary: true,
+					Reason: "it falls back to pg_basebackup: " + l.WantsRebuild,
+				})
+			}
+		case l.Rebuilt && !l.Replaying && ok && o.Role == cluster.RoleStandby && o.Streaming && p.sameCluster(o):
 			p.propose(cluster.Command{Kind: cluster.KindRecovered, Backend: b.Name, Reason: "it streams"})
-		case !l.Rebuilt && l.Task == "" && l.Trouble != "":
+		case (!l.Rebuilt || l.Replaying) && l.Task == "" && l.Trouble != "":
 			p.propose(cluster.Command{Kind: cluster.KindRecoverFailed, Backend: b.Name, Reason: l.Trouble})
 		}
 	}

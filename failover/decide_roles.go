@@ -302,6 +302,9 @@ func markStandbysUp(p *pass) {
 			continue
 		}
 		p.setRole(b, cluster.RoleStandby)
+		if l := p.agentReport(b); l != nil && l.Replaying {
+			continue // An operator has canceled the rebuild of a restored server (S9).
+		}
 		if !b.Rebuild && !p.state.Restarting(b.Name) && (b.Status == cluster.StatusUp || p.followsPrimary(b, o)) {
 			p.setStatus(b, cluster.StatusUp, "it responds")
 		}

@@ -423,6 +423,13 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			for g := range strings.SplitSeq(value, "+") {
 				l.Disk.Generations = append(l.Disk.Generations, uint64(atoi(t, g)))
 			}
+		case "replaying":
+			l.Replaying = true
+		case "wants-rebuild":
+			if b := s.state.Backend(l.Backend); b.Recovery != nil {
+				l.Recovery = b.Recovery.ID
+			}
+			l.WantsRebuild = "too little space"
 		case "rebuilt", "trouble":
 			if b := s.state.Backend(l.Backend); b.Recovery != nil {
 				l.Recovery = b.Recovery.ID

@@ -78,7 +78,18 @@ func (c *Client) Detach(ctx context.Context, node string, expected time.Duration
 // Recover rebuilds a backend from a new base backup, passes progress to fn, and waits for the result. A
 // rebuild that has started continues even if ctx is canceled or the connection is lost.
 func (c *Client) Recover(ctx context.Context, node string, inPlace bool, fn func(Progress) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "recover", nodeRequest{Node: node, InPlace: inPlace}, fn)
+	return c.Rebuild(ctx, node, RebuildOptions{InPlace: inPlace}, fn)
+}
+
+// RebuildOptions holds the options of Client.Rebuild.
+type RebuildOptions struct {
+	InPlace     bool // delete the old data first
+	FromPrimary bool // use pg_basebackup even if the host has agent.rebuild_command
+}
+
+// Rebuild is like Recover, with further options.
+func (c *Client) Rebuild(ctx context.Context, node string, o RebuildOptions, fn func(Progress) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "recover", nodeRequest{Node: node, InPlace: o.InPlace, FromPrimary: o.FromPrimary}, fn)
 }
 
 // Promote performs a switchover to node and passes its events to fn. Afterward it waits up to a minute for

@@ -28,6 +28,8 @@ const maxName = 255
 type nodeRequest struct {
 	Node    string `json:"node"`
 	InPlace bool   `json:"in_place,omitempty"`
+	// FromPrimary makes recover use pg_basebackup although the host has agent.rebuild_command.
+	FromPrimary bool `json:"from_primary,omitempty"`
 	// Wait is how many seconds promote waits for long transactions on the primary.
 	Wait float64 `json:"wait_seconds,omitempty"`
 	// AcceptLoss allows promote to replace a lost primary with a standby that may be missing acknowledged
@@ -68,6 +70,9 @@ func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
 	}
 	if o.InPlace && r.verb != "recover" {
 		return o, httpErrorf(http.StatusBadRequest, "in_place is only valid for recover")
+	}
+	if o.FromPrimary && r.verb != "recover" {
+		return o, httpErrorf(http.StatusBadRequest, "from_primary is only valid for recover")
 	}
 	if o.Wait != 0 && r.verb != "promote" || o.Wait < 0 || o.Wait > maxWait.Seconds() {
 		return o, httpErrorf(http.StatusBadRequest, "invalid wait_seconds %g: must be 0 to %g, and is only valid for promote", o.Wait, maxWait.Seconds())

@@ -55,6 +55,8 @@ type Agent struct {
 	Detail   string   `json:"detail"`
 	Trouble  string   `json:"trouble"`   // why the last task failed, or why the agent refuses to run one
 	DiskSlow bool     `json:"disk_slow"` // a small test write to the disk has timed out
+
+	RebuildCommand bool `json:"rebuild_command,omitempty"` // the host has agent.rebuild_command
 }
 
 // healthOf combines the probe results and the agent's report for one backend.
@@ -76,7 +78,7 @@ func healthOf(n Node, o cluster.Observation, checks Checks, local *cluster.Local
 	if local != nil {
 		h.Agent = &Agent{
 			Member: member, Server: local.Server.String(), Timeline: timelineOrNil(local.Timeline), Task: local.Task,
-			Detail: local.Detail, Trouble: local.AnyTrouble(), DiskSlow: local.DiskSlow,
+			Detail: local.Detail, Trouble: local.AnyTrouble(), DiskSlow: local.DiskSlow, RebuildCommand: local.RebuildCommand,
 		}
 		if local.Task != "" {
 			h.Agent.Progress = &local.Progress

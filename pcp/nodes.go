@@ -34,6 +34,8 @@ type Node struct {
 	FailoverPriority *int  `json:"failover_priority,omitempty"`
 	Synchronous      *bool `json:"synchronous,omitempty"`
 
+	Task string `json:"task,omitempty"` // stage of the backend's rebuild, such as "restore" or "replay 40%"
+
 	Was string `json:"was,omitempty"` // last known role, if the responding member has lost its majority
 }
 

@@ -2,9 +2,11 @@ package pcp
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 )
 
 func (s *Server) nodes(ctx context.Context, r *request) error {
@@ -15,15 +17,22 @@ func (s *Server) nodes(ctx context.Context, r *request) error {
 }
 
 // currentNodes returns the backends as this member sees them. For a host that keeps the passive copy of a
-// DRBD disk, it adds the state of that copy. That state comes from the agents' reports, so it is missing if
+// DRBD disk, it adds the state of that copy, and for a rebuild its stage. Both come from the agents' reports, so they are missing if
 // this member has lost its majority (cut is not nil).
 func (s *Server) currentNodes(ctx context.Context, cut *CutOff) []Node {
 	rows, state := s.deps.nodes(cut), s.deps.Cluster.State()
-	if state.Disk == nil || cut != nil {
+	recovering := func(n Node) bool { return n.Status == cluster.StatusRecovering.String() }
+	if state.Disk == nil && !slices.ContainsFunc(rows, recovering) || cut != nil {
 		return rows
 	}
-	reports, _ := s.deps.reports(ctx) // without reports, the disk state is omitted
+	reports, _ := s.deps.reports(ctx) // without reports, both are omitted
 	addDiskStates(rows, state, reports)
+	snapshot := diagnosis.Snapshot{State: state, Reports: reports}
+	for i, n := range rows {
+		if b := state.Backend(n.Name); b != nil && recovering(n) {
+			rows[i].Task = snapshot.Task(b)
+		}
+	}
 	return rows
 }
 

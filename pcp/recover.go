@@ -67,10 +67,11 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 }
 
 func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeRequest) (cluster.State, bool, error) {
-	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace}
+	state := s.deps.Cluster.State()
+	// Below SixthRelease, every rebuild uses pg_basebackup.
+	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace, FromPrimary: o.FromPrimary && state.Format >= cluster.SixthRelease}
 	// Wait for the backend's agent only if the cluster state allows the rebuild. Otherwise let propose reject
 	// the command, because its error is more helpful than one about a missing agent.
-	state := s.deps.Cluster.State()
 	if _, err := cluster.Apply(*state, c); err == nil {
 		if err := s.awaitAgents(ctx, state.Backend(o.Node)); err != nil {
 			return cluster.State{}, false, err
@@ -100,10 +101,12 @@ func progressOf(l *cluster.Local, id uint64) Progress {
 	switch {
 	case l == nil:
 		return Progress{Detail: "the agent does not report"}
-	case l.Recovery == id && l.Rebuilt:
+	case l.Recovery == id && l.Rebuilt && !l.Replaying:
 		return Progress{Task: "stream", Detail: "waiting for the server to start streaming"}
 	case l.Task == "":
 		return Progress{Detail: "waiting for the agent"}
+	case l.Task == cluster.TaskRestore:
+		return Progress{Task: l.Task, Detail: l.Detail}
 	}
 	return Progress{Task: l.Task, Progress: &l.Progress, Detail: l.Detail}
 }

@@ -78,6 +78,7 @@ case $1 in
 failover)
 	need "have mkfs.ext4" e2fsprogs
 	need "have fence_dummy" fence-agents
+	need "have pgbackrest" pgbackrest
 	;;
 test)
 	need "have gcc" gcc

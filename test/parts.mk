@@ -19,7 +19,7 @@ part-units: build deps-test deps-failover test-parser
 	$(RACE) $$(go list $(addprefix ./,health watchdog pcp) $(UNITS) | grep -v -e /failover/agent$$ $(NO_RACE))
 	$(GOTEST) $$(go list ./... | grep $(NO_RACE))
 
-part-agent: deps-test
+part-agent: deps-test deps-failover
 	$(RACE) ./failover/agent
 
 part-proxy: deps-test

@@ -66,6 +66,9 @@ type Agent struct {
 	comparer   walComparer
 	extensions extensionChecker
 	upgrade    upgradeKeeper
+	restorer   restorer
+
+	stallTimeout time.Duration // see plan.View.StallTimeout; only tests set it
 
 	restoreCommand *autoconf.Override // empties restore_command
 	// restoreCommandMu keeps the housekeeping from putting restore_command back just as a step has found it empty.
@@ -123,6 +126,7 @@ type localReport struct {
 type taskProgress struct {
 	mu struct {
 		sync.Mutex
+		task     string // takes the place of the action's name unless it is ""
 		fraction float64
 		detail   string
 	}
@@ -132,6 +136,18 @@ func (p *taskProgress) set(fraction float64, detail string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.fraction, p.mu.detail = fraction, detail
+}
+
+func (p *taskProgress) setTask(name string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.task = name
+}
+
+func (p *taskProgress) task() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.task
 }
 
 func (p *taskProgress) get() (float64, string) {
@@ -171,7 +187,7 @@ func assemble(cfg Config, deps Deps, dir string) *Agent {
 	}, log)
 	a.disk.path, a.disk.segment = a.server.DataDir, func() uint64 { return a.server.Layout().Segment }
 	a.addKeepers()
-	a.slots.a, a.problems.a, a.extensions.a, a.upgrade.a = a, a, a, a
+	a.slots.a, a.problems.a, a.extensions.a, a.upgrade.a, a.restorer.a = a, a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
 	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path(pgupgrade.ArchivingRecord), archive.Off.Names()...)
 	a.restoreCommand = a.server.AutoConf.NewOverride(a.files.path("restore_command.json"), noRestoreCommand.Names()...)
@@ -199,6 +215,7 @@ func (a *Agent) Local() *cluster.Local {
 		l.Postmaster = cluster.PostmasterKilled
 	}
 	if r.progress != nil {
+		l.Task = cmp.Or(r.progress.task(), l.Task)
 		l.Progress, l.Detail = r.progress.get()
 	}
 	// A comparison that hangs on the disk must not keep the members from getting leases.
@@ -323,10 +340,8 @@ func (a *Agent) awaitConfirmation(ctx context.Context, t *task) error {
 			return err
 		}
 		t.progress.set(1, err.Error())
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(inspectInterval):
+		if err := pause(ctx, inspectInterval); err != nil {
+			return err
 		}
 	}
 }

@@ -29,6 +29,9 @@ type Config struct {
 	Replication  ReplicationConfig `yaml:"replication"`
 	StartCommand string            `yaml:"start_command"` // shell command; if empty, the agent uses pg_ctl
 	StopCommand  string            `yaml:"stop_command"`  // shell command for a fast shutdown; if empty, the agent sends a signal
+	// RebuildCommand is a program with its arguments that restores a backup into PGDATA. If it is empty, a
+	// rebuild uses pg_basebackup.
+	RebuildCommand []string `yaml:"rebuild_command"`
 	// LogFile is the server log when the agent starts the server with pg_ctl. If it is empty, the agent uses
 	// the log file of the Debian cluster, or else agent/postgresql.log in data_dir.
 	LogFile string `yaml:"log_file"`
@@ -97,6 +100,13 @@ func (c Config) Validate(fault func(key, format string, args ...any)) {
 		fault("start_command", "needs stop_command")
 	case c.StartCommand == "" && c.StopCommand != "":
 		fault("stop_command", "needs start_command")
+	}
+	switch {
+	case len(c.RebuildCommand) == 0:
+	case !filepath.IsAbs(c.RebuildCommand[0]):
+		fault("rebuild_command", "want the absolute path of a program, followed by its arguments")
+	case c.Storage != nil:
+		fault("rebuild_command", "not with storage: a server on a DRBD disk is never rebuilt")
 	}
 	if c.Storage != nil {
 		c.Storage.Validate(c.DataDirectory, func(key, format string, args ...any) { fault("storage."+key, format, args...) })

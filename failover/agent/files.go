@@ -28,6 +28,9 @@ type marker struct {
 
 const markerInData = "pgproxy.rewind"
 
+// replayRecord is the agent's file that holds Files.Replay.
+const replayRecord = "replay.json"
+
 // path returns the path of one of the agent's files. Without a directory, as in Missing, it returns "", which names no file.
 func (f files) path(name string) string {
 	if f.dir == "" {
@@ -68,7 +71,7 @@ func (f files) read(dataDir string) (Files, error) {
 	out.Marker = f.marked(dataDir)
 	// A rewind has finished only if the directory is startable and has all of the following files.
 	// standby.signal is written last.
-	out.Rewound = datadir.Startable(dataDir)
+	out.Rewound = !out.InPlace && datadir.Startable(dataDir)
 	for _, name := range []string{markerInData, "backup_label", "standby.signal"} {
 		out.Rewound = out.Rewound && disk.Exists(filepath.Join(dataDir, name))
 	}
@@ -88,7 +91,12 @@ func (f files) read(dataDir string) (Files, error) {
 			return Files{}, fmt.Errorf("read %s: %w", f.path("rebuilt"), err)
 		}
 	}
-	return out, nil
+	// Read this file last, because setRebuilt writes it first. A restored server must never appear complete.
+	replay, err := disk.ReadJSON[plan.Replay](f.path(replayRecord))
+	if replay != nil {
+		out.Replay = *replay
+	}
+	return out, err
 }
 
 // marked reports whether a marker file shows that a rewind or an in-place rebuild has begun. It checks both
@@ -134,8 +142,22 @@ func (f files) setFenced(fenced bool) error {
 	return disk.Remove(f.path("fenced"))
 }
 
-func (f files) setRebuilt(id uint64) error {
-	return disk.Write(f.path("rebuilt"), []byte(strconv.FormatUint(id, 10)+"\n"))
+// setRebuilt records that the data directory is the result of the rebuild s.
+func (f files) setRebuilt(s *swap) error {
+	if s.Replay.Pending() {
+		if err := disk.WriteJSON(f.path(replayRecord), s.Replay); err != nil {
+			return err
+		}
+	}
+	if s.Recovery != 0 {
+		if err := disk.Write(f.path("rebuilt"), []byte(strconv.FormatUint(s.Recovery, 10)+"\n")); err != nil {
+			return err
+		}
+	}
+	if s.Replay.Pending() {
+		return nil
+	}
+	return disk.Remove(f.path(replayRecord))
 }
 
 // mirroredSlots reads the agent's record of the replication slots that this server keeps for receivers

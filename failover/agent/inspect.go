@@ -40,8 +40,7 @@ type inspection struct {
 	// waitsForWAL is true if a standby has replayed all WAL that it has. If it is false, the standby may be
 	// restoring WAL from the archive, or a query may be blocking replay.
 	waitsForWAL bool
-	connected   bool        // true if the standby's WAL receiver has connected, even just now
-	replayed    cluster.LSN // replay position of a running standby
+	connected   bool // true if the standby's WAL receiver has connected, even just now
 
 	postmaster     cluster.Postmaster
 	dataDirCreated time.Time // change time of PG_VERSION, the first file of a data directory
@@ -125,7 +124,7 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	if s.StandbySignal && !s.WasPrimary && s.State != cluster.ServerPrimary && s.State != cluster.ServerHung {
 		// An error leaves the extent unknown until the next inspection. The server may just have recycled a file.
 		if s.WAL, _ = readWALExtent(dir, s.End); s.WAL != nil && s.WAL.Timeline == s.Timeline {
-			s.WAL.Low = max(s.WAL.Low, s.replayed)
+			s.WAL.Low = max(s.WAL.Low, s.Replayed)
 		}
 	}
 	// The cluster may move to a new timeline before the next inspection, so read this also while it is on the server's.
@@ -280,12 +279,12 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 		}
 		s.Timeline = uint32(tli)
 	} else {
-		s.State, s.End, s.replayed = cluster.ServerStandby, max(receivedTo, replayed), replayed
+		s.State, s.End, s.Replayed = cluster.ServerStandby, max(receivedTo, replayed), replayed
 		s.Follows = a.upstreamBackend(conninfo, slot)
 		if s.Streaming = status == "streaming"; s.Streaming {
 			s.Streamed = receivedTo
 		}
-		s.Restores = restores
+		s.Restores, s.DelaysReplay = restores, waits == "RecoveryApplyDelay"
 		s.noReceiver, s.connected = conninfo == "" && !s.Receiver, received != 0
 		// Find out whether the standby is still replaying the WAL that it had at startup. It has finished if
 		// it has a receive position, because the startup process requests a WAL receiver only at the end of
@@ -297,6 +296,10 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 		s.waitsForWAL = walWaitEvents[waits] && waits != pauseWaitEvent
 		if waits == pauseWaitEvent {
 			s.Insufficient, s.err = a.insufficientSettings(ctx)
+		}
+		if s.files.Replay.Pending() && (s.Streaming || s.waitsForWAL) {
+			s.ReplayTimeline, err = a.replayTimeline(ctx)
+			s.err = errors.Join(s.err, err)
 		}
 		if s.Timeline = received; received == 0 {
 			newest, err := datadir.TimelineAt(dir, s.End, s.layout.Segment)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -66,7 +67,7 @@ func newLoop(a *Agent) *loop {
 		a: a,
 		view: View{
 			Backend: a.deps.Backend, Tried: make(map[Action]Attempt), Stopped: a.files.stopCause(), QuorumUntil: now,
-			Managed: a.deps.Managed,
+			Managed: a.deps.Managed, HasCommand: len(a.cfg.RebuildCommand) > 0, StallTimeout: a.stallTimeout,
 		},
 		inspections: make(chan inspection), taskDone: make(chan error), housekeepingDone: make(chan housekeepingResult),
 	}
@@ -192,6 +193,10 @@ func (l *loop) applyInspection(s inspection) {
 	}
 	l.trackChanges(s)
 	l.last, l.fresh = s, true
+	if !s.files.Upgrade.Known {
+		// The files could not be read. That must not start a finished restore again.
+		s.files.Rebuilt, s.files.Replay = l.view.Files.Rebuilt, l.view.Files.Replay
+	}
 	l.view.Server, l.view.Files = s.Server, s.files
 	select {
 	case l.a.comparer.inspected <- struct{}{}:
@@ -324,6 +329,7 @@ func (l *loop) advance(ctx context.Context) {
 		v.QuorumUntil = until
 	}
 	v.Server.LogGone = l.walRemovedOn != "" && l.walRemovedOn == primaryOf(v.State)
+	v.Replay.Observe(v, l.task != nil)
 	l.report()
 	for _, done := range l.readyWaiters {
 		close(done)
@@ -429,6 +435,9 @@ func (l *loop) taskEnded(err error) {
 	if mayStopServer(s.Action) {
 		l.mayHaveStopped = true
 	}
+	if s.Action == ActionRewind || s.Action == ActionRebuild {
+		l.view.Replay = plan.ReplayWatch{} // The server replays from an earlier position.
+	}
 	l.noReceiverSince, l.housekeepingAt, l.walRemovedOn = time.Time{}, time.Time{}, ""
 	// The step may have pointed the standby at another server, so start over with timing how long it has not
 	// streamed.
@@ -458,6 +467,11 @@ func (l *loop) taskEnded(err error) {
 		return
 	}
 	if cancelled {
+		return
+	}
+	if _, ok := errors.AsType[*unusableError](err); ok {
+		l.a.log.Warn("the rebuild falls back to pg_basebackup", "reason", err)
+		l.view.Unusable = plan.Unusable{Recovery: s.Recovery, Why: err.Error()}
 		return
 	}
 	l.recordFailure(s, err)
@@ -549,7 +563,7 @@ func (l *loop) report() {
 	}
 	r.Postmaster = l.last.postmaster
 	if r.Trouble == "" {
-		r.Trouble = l.last.errorText(r.Recovery != 0 && !r.Rebuilt)
+		r.Trouble = l.last.errorText(r.Recovery != 0 && (!r.Rebuilt || r.Replaying))
 	}
 	if !l.upstreamStable() {
 		r.Detached = false
@@ -558,7 +572,7 @@ func (l *loop) report() {
 		r.progress = &l.task.progress
 		// Admit no consumer before the promotion has dropped the copies that it must not use.
 		if l.task.step.Action == ActionPromote {
-			if plan := l.task.state.Operation.Slots; plan != nil && len(plan.Lose) > 0 {
+			if slots := l.task.state.Operation.Slots; slots != nil && len(slots.Lose) > 0 {
 				r.Promoted = false
 			}
 		}

@@ -48,6 +48,7 @@ type world struct {
 type host struct {
 	replicationAddress func(backend string) string // set it before run
 	beforeServing      func(context.Context)       // set it before run
+	stallTimeout       time.Duration               // set it before run
 
 	w            *world
 	name         string
@@ -172,6 +173,7 @@ func (h *host) run() {
 	if err != nil {
 		h.w.t.Fatal(err)
 	}
+	a.stallTimeout = h.stallTimeout
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- a.Run(ctx) }()

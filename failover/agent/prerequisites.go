@@ -59,6 +59,11 @@ func (c Config) Lacks() []Lack {
 	if len(missing) > 0 {
 		all = append(all, Lack{"agent.bin_directory", "cannot run " + strings.Join(missing, ", ") + installAdvice(c.BinDirectory, missing)})
 	}
+	if len(c.RebuildCommand) > 0 {
+		if _, err := exec.LookPath(c.RebuildCommand[0]); err != nil {
+			all = append(all, Lack{"agent.rebuild_command", "cannot run " + c.RebuildCommand[0]})
+		}
+	}
 	if c.ConfigFile != "" && !disk.Exists(c.ConfigFile) {
 		all = append(all, Lack{"agent.config_file", "there is no " + c.ConfigFile})
 	}
@@ -256,7 +261,7 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 			'recovery_target_action', 'recovery_target_inclusive') AND setting <> '' AND NOT pg_is_in_recovery()
 			AND NOT pending_restart), -- a target that has been removed stays in effect until the next start
 		(SELECT source = 'command line' FROM pg_settings WHERE name = 'synchronous_standby_names'),
-		current_setting('server_version_num')`)
+		current_setting('server_version_num'), current_setting('restore_command')`)
 	if err != nil {
 		return nil, datadir.Limits{}, err
 	}
@@ -325,6 +330,9 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	}
 	if update := releaseWithSyncFix(r.Number()); update != "" && a.deps.Bounds().Synchronous {
 		add("this PostgreSQL version does not wait for synchronous standbys for a moment after each start (failover.synchronous): update it to PostgreSQL %s", update)
+	}
+	if r.Text() == "" && len(a.cfg.RebuildCommand) > 0 && !a.restoreCommand.Active() {
+		add("%s: set it, or remove that key", noRestoreCommandText)
 	}
 	// Check that synchronous_standby_names would list enough other servers if this one became the primary.
 	// Skip that if pgproxy manages the setting, because the promotion then sets it.

@@ -44,8 +44,8 @@ type rebuildPlan struct {
 	bytes       uint64 // size without the external tablespaces; 0 if unknown
 }
 
-// rebuild takes a base backup of source with pg_basebackup, and starts the server on it once it is complete
-// (S9). An in-place rebuild removes the old data first. Otherwise the old server keeps running until the
+// rebuild takes a base backup of source with pg_basebackup, or restores one with agent.rebuild_command, and starts the
+// server on it once it is complete (S9). An in-place rebuild removes the old data first. Otherwise the old server keeps running until the
 // backup is complete, and the old directories are kept until the new server streams.
 func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) error {
 	old, err := a.files.swap()
@@ -66,20 +66,18 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 	if err != nil {
 		return err
 	}
-	a.reportLoss(ctx, t)
-	s := &swap{Recovery: t.step.Recovery, Phase: swapCopying, InPlace: t.step.InPlace, Dirs: p.dirs()}
-	if old != nil && old.Phase == swapDone && !s.InPlace {
-		s.Dirs = withLeftovers(s.Dirs, old.Dirs)
-	}
-	if s.InPlace {
-		err = a.beginInPlace(ctx, t, p, s)
-	} else {
-		err = a.beginSideBySide(p, s)
-	}
-	if err != nil {
+	s := &swap{Recovery: t.step.Recovery, Phase: swapCopying, InPlace: t.step.InPlace, Dirs: p.dirs(), Command: a.usesCommand(t)}
+	if s.Command && old != nil && old.Command && old.Phase == swapCopying && old.Recovery == s.Recovery && old.InPlace == s.InPlace && slices.Contains(old.Dirs, p.data) {
+		s = old // The command continues on the same directory.
+	} else if err := a.beginRebuild(ctx, t, p, s, old); err != nil {
 		return err
 	}
-	if err := a.runBaseBackup(ctx, t, source, p, s.InPlace); err != nil {
+	if s.Command {
+		// After an error, the next attempt or the cleanup takes over the new directories.
+		if err := a.restorer.fill(ctx, t, p, s); err != nil {
+			return err
+		}
+	} else if err := a.runBaseBackup(ctx, t, source, p, s); err != nil {
 		// If ctx was canceled, a more urgent step is waiting, and the partial backup is removed later.
 		if !s.InPlace && ctx.Err() == nil {
 			err = errors.Join(err, a.removeNewDirs(s))
@@ -94,6 +92,45 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 		return err
 	}
 	return a.startWithArchive(ctx)
+}
+
+// usesCommand reports whether the rebuild t runs agent.rebuild_command.
+func (a *Agent) usesCommand(t *task) bool {
+	if len(a.cfg.RebuildCommand) == 0 || t.step.FromPrimary {
+		return false
+	}
+	// The leader of an earlier release would end the rebuild before the replay.
+	if t.state.Format < cluster.SixthRelease || t.step.Recovery == 0 {
+		a.log.Warn("using pg_basebackup instead of agent.rebuild_command, which needs pgproxy 1.2.0 on all members and no switchover in progress")
+		return false
+	}
+	return true
+}
+
+// beginRebuild makes room for the rebuild s and records it. old is the previous record, or nil.
+func (a *Agent) beginRebuild(ctx context.Context, t *task, p rebuildPlan, s, old *swap) error {
+	a.restorer.stop()
+	if s.Command {
+		if err := a.restorer.checkPossible(p); err != nil {
+			return err
+		}
+	}
+	restored := disk.Exists(a.files.path(replayRecord))
+	if !restored {
+		a.reportLoss(ctx, t)
+	}
+	if s.InPlace {
+		return a.beginInPlace(ctx, t, p, s)
+	}
+	if old != nil && old.Phase == swapDone {
+		s.Dirs = withLeftovers(s.Dirs, old.Dirs)
+	}
+	if restored {
+		if err := a.dropUnreplayed(ctx, t, p); err != nil {
+			return err
+		}
+	}
+	return a.beginSideBySide(p, s)
 }
 
 // finishMove resumes a rebuild whose base backup is complete but not yet in place. That happens if a disk was
@@ -390,25 +427,18 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 	return datadir.SetStartable(p.data, false)
 }
 
-// runBaseBackup runs pg_basebackup into the new directories, or into the original ones if inPlace is set.
-func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Backend, p rebuildPlan, inPlace bool) error {
+// runBaseBackup runs pg_basebackup into the new directories, or into the original ones for a rebuild in place.
+func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Backend, p rebuildPlan, s *swap) error {
 	slot, err := a.recreateSlot(ctx, source)
 	if err != nil {
 		return err
 	}
-	suffix := newSuffix
-	if inPlace {
-		suffix = ""
-	}
+	suffix, inPlace := s.suffix(), s.InPlace
 	args := []string{
-		// dbname=replication matches the .pgpass entries for replication. The application_name must differ
-		// from the server's. Otherwise PostgreSQL could treat the backup as a synchronous standby, and
-		// commits would wait for it, although it flushes WAL only once per segment.
+		// dbname=replication matches the .pgpass entries for replication. The application_name keeps the
+		// backup from being taken for the server. See walHolder for --no-slot.
 		"-D", p.data + suffix, "-d", a.conninfo(source) + " dbname=replication application_name=" + synchronous.BackupApplicationName, "-X", "stream", "--checkpoint=fast", "--progress", "--no-password",
-		"--label=" + backupLabel,
-	}
-	if slot != "" {
-		args = append(args, "--slot="+slot)
+		"--label=" + backupLabel, "--no-slot",
 	}
 	if p.wal != "" {
 		args = append(args, "--waldir="+p.wal+suffix)
@@ -418,16 +448,21 @@ func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Back
 	}
 	copying, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	err = local.RunChild(copying, a.server.Command(copying, "pg_basebackup", args...), func(line string) {
-		a.log.Debug("pg_basebackup", "line", line)
-		// The rebuild is no longer wanted, for example because an operator has canceled it.
-		if !inPlace && !stillWanted(t, a.deps.State(), a.deps.Backend) {
-			stop(errStateChanged)
-		}
-		if p, ok := progressOf(line); ok {
-			t.progress.set(p, strings.TrimSpace(line))
-		}
-	})
+	holder := walHolder{a: a, source: source, slot: slot, dir: filepath.Join(p.data+suffix, "pg_wal")}
+	release, err := holder.hold(ctx)
+	if err == nil {
+		defer release()
+		err = local.RunChild(copying, a.server.Command(copying, "pg_basebackup", args...), func(line string) {
+			a.log.Debug("pg_basebackup", "line", line)
+			// The rebuild is no longer wanted, for example because an operator has canceled it.
+			if !inPlace && !stillWanted(t, a.deps.State(), a.deps.Backend) {
+				stop(errStateChanged)
+			}
+			if p, ok := progressOf(line); ok {
+				t.progress.set(p, strings.TrimSpace(line))
+			}
+		})
+	}
 	if err != nil {
 		// The backup failed and the old standby keeps running, so let it use its replication slot again.
 		if !inPlace && ctx.Err() == nil {
@@ -507,11 +542,7 @@ func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Bac
 	// If the primary has changed during the base backup, point the new data directory at the current primary.
 	if now := a.deps.State(); now.Primary != "" && now.Primary != source.Name {
 		if b := now.Backend(now.Primary); b != nil && now.Primary != a.deps.Backend {
-			dir := p.data
-			if !s.InPlace {
-				dir += newSuffix
-			}
-			if err := a.setReplication(dir, a.conninfo(b), a.slotOn(b)); err != nil {
+			if err := a.setReplication(p.data+s.suffix(), a.conninfo(b), a.slotOn(b)); err != nil {
 				return err
 			}
 		}
@@ -527,10 +558,8 @@ func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Bac
 		s.Recovery = b.Recovery.ID
 	}
 	if s.InPlace {
-		if s.Recovery != 0 {
-			if err := a.files.setRebuilt(s.Recovery); err != nil {
-				return err
-			}
+		if err := a.files.setRebuilt(s); err != nil {
+			return err
 		}
 		if err := errors.Join(restoreUserFiles(p.data), a.files.unmark(p.data)); err != nil {
 			return err

@@ -15,6 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
@@ -34,6 +35,18 @@ type swap struct {
 	// Dirs are the directories that the rebuild replaces: external tablespaces, an external pg_wal, and
 	// always last the data directory.
 	Dirs []string `json:"dirs"`
+	// Command is true if agent.rebuild_command fills the directories. It continues with incomplete ones.
+	Command bool `json:"command,omitempty"`
+	// Replay is what the new directories have to replay. It is set when they are complete.
+	Replay plan.Replay `json:"replay,omitzero"`
+}
+
+// suffix returns what is appended to Dirs to name the directories that the rebuild fills.
+func (s *swap) suffix() string {
+	if s.InPlace {
+		return ""
+	}
+	return newSuffix
 }
 
 type swapPhase string
@@ -85,20 +98,21 @@ func (a *Agent) resumeRebuild() error {
 		a.log.Info("rebuild: replacing the old directories with the new ones", "after", "an interruption")
 		// If moving the directories fails, the next rebuild step retries it in finishMove.
 		return a.moveIntoPlace(s)
-	case s.Phase == swapCopying && !s.InPlace:
+	case s.Phase == swapCopying && !s.InPlace && !s.Command:
 		a.log.Info("rebuild: removing the incomplete base backup", "after", "an interruption")
 		return a.removeNewDirs(s)
 	}
-	// There is nothing to clean up. Either the rebuild is done, or it was an in-place rebuild, whose marker
-	// file makes the agent repeat it.
+	// There is nothing to clean up. Either the rebuild is done, or agent.rebuild_command continues it, or it was
+	// an in-place rebuild, whose marker file makes the agent repeat it.
 	return nil
 }
 
 // removeNewDirs removes the new directories of a rebuild. It first records them as incomplete, in case the
 // removal is interrupted.
 func (a *Agent) removeNewDirs(s *swap) error {
-	if s.Phase == swapMoving {
-		s.Phase = swapCopying
+	a.restorer.stop()
+	if s.Phase == swapMoving || s.Command {
+		s.Phase, s.Command = swapCopying, false
 		if err := a.files.setSwap(s); err != nil {
 			return err
 		}
@@ -176,10 +190,8 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 			return err
 		}
 	}
-	if s.Recovery != 0 {
-		if err := a.files.setRebuilt(s.Recovery); err != nil {
-			return err
-		}
+	if err := a.files.setRebuilt(s); err != nil {
+		return err
 	}
 	// Clear the records of a rewind or a fence. They applied to the old data directory, not to the new one.
 	if err := errors.Join(a.files.unmark(data), a.files.setFenced(false)); err != nil {

@@ -106,6 +106,9 @@ func (k *slotKeeper) update(ctx context.Context, last inspection) error {
 	var givenUp []string
 	for _, c := range plan.NextSlots(v) {
 		slot := c.Create + c.Drop + c.Advance
+		if u, ok := k.unused[slot]; ok {
+			k.unused[slot] = slotUse{since: u.since, starting: u.starting}
+		}
 		if err := k.change(ctx, c); err != nil && failed == nil {
 			failed = fmt.Errorf("update replication slot %s: %w", slot, err)
 		} else if err == nil && c.ForSpace && c.Create == "" {
@@ -173,7 +176,10 @@ func (k *slotKeeper) lostReceivers() []string {
 
 // slotUse records since when a slot has been inactive, and when its standby was last seen starting up and
 // replaying local WAL.
-type slotUse struct{ since, starting time.Time }
+type slotUse struct {
+	since, starting time.Time
+	restart         cluster.LSN // position at the last update; 0 if this agent has since changed the slot
+}
 
 // startingGracePeriod is how long a standby that was starting up may refuse TCP connections before it counts
 // as stopped.
@@ -181,7 +187,8 @@ const startingGracePeriod = 10 * time.Second
 
 // trackUnused sets how long each slot of a primary has been unused. A slot does not count as unused while its
 // standby is starting up: after a rebuild, the standby may replay local WAL for hours, and then needs the WAL
-// that the slot retains. That exemption ends if the standby stops before it finishes starting.
+// that the slot retains. That exemption ends if the standby stops before it finishes starting. A slot is also in
+// use while its backend's agent advances it for a base backup.
 func (k *slotKeeper) trackUnused(slots []plan.Slot, primary bool) {
 	seen := make(map[string]cluster.Observation)
 	for _, o := range k.a.deps.Observations() {
@@ -201,7 +208,7 @@ func (k *slotKeeper) trackUnused(slots []plan.Slot, primary bool) {
 		switch {
 		case o.Alive && !o.Ready && local.StateOf(o.Err) == cluster.ServerStarting:
 			u.starting = now
-		case u.since.IsZero(), o.Ready && !u.starting.IsZero():
+		case u.since.IsZero(), o.Ready && !u.starting.IsZero(), u.restart != 0 && s.Restart > u.restart:
 			u = slotUse{since: now}
 		}
 		if u.since.IsZero() {
@@ -214,6 +221,7 @@ func (k *slotKeeper) trackUnused(slots []plan.Slot, primary bool) {
 		if now.Sub(u.starting) >= gap {
 			s.Unused = now.Sub(u.since)
 		}
+		u.restart = s.Restart
 		unused[s.Name] = u
 	}
 	k.unused = unused

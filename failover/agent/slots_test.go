@@ -167,3 +167,16 @@ func TestVacuumAfterSwitchover(t *testing.T) {
 	after := w.value("h2", "SELECT pg_snapshot_xmax(pg_current_snapshot())")
 	h2.waitTrue("SELECT xmin::text::bigint >= " + after + " FROM pg_replication_slots WHERE slot_name = 'pgproxy_h1'")
 }
+
+// TestSlotOfACopy checks that an inactive slot counts as used while a rebuilding agent advances it.
+func TestSlotOfACopy(t *testing.T) {
+	a := &Agent{deps: Deps{Observations: func() map[string]cluster.Observation { return nil }}}
+	a.slots.a = a
+	for restart, want := range map[cluster.LSN]bool{100: true, 200: false} {
+		a.slots.unused = map[string]slotUse{"pgproxy_h2": {since: time.Now().Add(-time.Hour), restart: 100}}
+		slots := []plan.Slot{{Name: "pgproxy_h2", Restart: restart}}
+		if a.slots.trackUnused(slots, true); slots[0].Unused >= plan.SlotGracePeriod != want {
+			t.Errorf("after a move from 0/64 to %v, the slot is unused for %v, want beyond the grace period = %t", restart, slots[0].Unused, want)
+		}
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -273,7 +274,7 @@ func (a *Agent) fence(ctx context.Context) error {
 // clearMarkers removes what a fence, rewind or rebuild has left on disk: marker files and old directories. It
 // runs once the server streams or is the primary again.
 func (a *Agent) clearMarkers() error {
-	if err := a.files.setFenced(false); err != nil {
+	if err := errors.Join(a.files.setFenced(false), disk.Remove(a.files.path(replayRecord))); err != nil {
 		return err
 	}
 	if err := errors.Join(restoreUserFiles(a.server.DataDir()), a.removeLeftovers()); err != nil {

@@ -99,5 +99,5 @@ func (k *upgradeKeeper) forgetNewVersion() error {
 	for _, record := range []string{pgupgrade.OldWALRecord, pgupgrade.ArchivingRecord, "analyze"} {
 		err = errors.Join(err, disk.Remove(k.path(record)))
 	}
-	return errors.Join(err, a.files.setSwap(nil), a.files.setFenced(false), a.archive.ForgetHole())
+	return errors.Join(err, a.files.setSwap(nil), disk.Remove(a.files.path(replayRecord)), a.files.setFenced(false), a.archive.ForgetHole())
 }

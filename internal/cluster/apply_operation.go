@@ -321,12 +321,18 @@ func (e *edit) recover(b *Backend, c Command) error {
 	case e.Primary == "":
 		return errors.New("there is no primary to copy from")
 	case b.Status == StatusRecovering && b.Recovery.Failed == "" && b.Recovery.InPlace == c.InPlace:
-		return fmt.Errorf("%s is being recovered", b.Name)
+		if !c.FromPrimary || b.Recovery.FromPrimary {
+			return fmt.Errorf("%s is being recovered", b.Name)
+		}
+		// The request keeps its ID, so that pgproxy recover goes on waiting for it.
+		b.Recovery = &Recovery{ID: b.Recovery.ID, InPlace: c.InPlace, FromPrimary: true}
+		e.addEvent(Event{Kind: EventRecoveryBegins, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
+		return nil
 	}
 	b.Rebuild = b.Rebuild || c.InPlace || e.Format < SecondRelease || b.Role != RoleStandby && b.Status != StatusRecovering
 	e.setStatusAndRole(b, StatusRecovering, RoleUnknown)
 	e.addEvent(Event{Kind: EventRecoveryBegins, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
-	b.Recovery = &Recovery{ID: e.Epoch, InPlace: c.InPlace}
+	b.Recovery = &Recovery{ID: e.Epoch, InPlace: c.InPlace, FromPrimary: c.FromPrimary}
 	return nil
 }
 
@@ -337,7 +343,7 @@ func (e *edit) recoverFailed(b *Backend, c Command) error {
 	if b.Recovery.Failed == c.Reason {
 		return nil
 	}
-	b.Recovery = &Recovery{ID: b.Recovery.ID, InPlace: b.Recovery.InPlace, Failed: c.Reason}
+	b.Recovery = &Recovery{ID: b.Recovery.ID, InPlace: b.Recovery.InPlace, Failed: c.Reason, FromPrimary: b.Recovery.FromPrimary}
 	e.addEvent(Event{Kind: EventRecoveryFailed, Backend: b.Name, Reason: c.Reason})
 	return nil
 }

@@ -49,7 +49,7 @@ const (
 	KindEnd           // aborts the current operation; requires Expect
 	KindHold          // assigns the virtual IP Address to Member, or unassigns it if Member is empty
 	KindSync          // records the observed synchronous standbys in Sync
-	KindRecover       // starts a rebuild of Backend; uses InPlace
+	KindRecover       // starts a rebuild of Backend; uses InPlace and FromPrimary
 	KindRecoverFailed // records that an attempt to rebuild Backend failed for Reason; a later attempt may succeed
 	KindRecovered     // records that Backend was rebuilt and is streaming
 	KindSetFailover   // disables automatic failover if Off is true, and enables it otherwise
@@ -241,6 +241,8 @@ type Command struct {
 	// Cause takes the place of Reason. The kinds that record an error message ignore it: KindFault,
 	// KindRecoverFailed, and KindRestartStandby with Off. See Command.For.
 	Cause *cause.Cause `json:"cause,omitempty"`
+	// FromPrimary is used by KindRecover, and requires SixthRelease.
+	FromPrimary bool `json:"from_primary,omitempty"`
 }
 
 // For returns the command in the form that s can store. Below FifthRelease, that replaces Cause with its sentence.
@@ -265,7 +267,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindDowngrade, c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits, cause.NoneUpgraded),
+	case c.Kind >= KindDowngrade, c.FromPrimary, c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits, cause.NoneUpgraded),
 		c.Cause.Is(cause.CertificateRejected), c.Upgrade != nil && (c.Upgrade.Shared != nil || c.Upgrade.Crashed):
 		return SixthRelease
 	case c.Kind >= KindMarks, c.Cause != nil, c.Shared != nil, c.Logical != nil, c.Slots != nil, c.Upgrade != nil,
@@ -365,6 +367,9 @@ func (c Command) String() string {
 	case KindRecover:
 		if c.InPlace {
 			b.WriteString(" in place")
+		}
+		if c.FromPrimary {
+			b.WriteString(" from the primary")
 		}
 	case KindSetFailover:
 		b.WriteString(map[bool]string{false: " on", true: " off"}[c.Off])

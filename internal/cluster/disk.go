@@ -253,7 +253,7 @@ func (e *edit) markStandbysAhead(next *Backend) {
 			e.setRebuild(b, Command{Reason: "it may have log that the disk of " + next.Name + " lacks"})
 			// Restart a rebuild that is in progress, because its base backup came from the other disk.
 			if b.Recovery != nil {
-				b.Recovery = &Recovery{ID: e.Epoch, InPlace: b.Recovery.InPlace}
+				b.Recovery = &Recovery{ID: e.Epoch, InPlace: b.Recovery.InPlace, FromPrimary: b.Recovery.FromPrimary}
 			}
 		}
 	}

@@ -38,6 +38,8 @@ var addedInSixthRelease = []string{
 	"cluster.Kind = downgrade",
 	"cause.Code = none_upgraded",
 	"cause.Code = downgraded",
+	"cluster.Command from_primary,omitempty bool",
+	"cluster.Recovery from_primary,omitempty bool",
 }
 
 // TestLevel9IsFrozen compares the fields and values of State and Command with those of release 1.1.0. A member with

@@ -336,6 +336,12 @@ type Local struct {
 	// Rebuilt is false and no Task is running, Trouble contains the reason.
 	Recovery uint64 `json:"recovery,omitempty"`
 	Rebuilt  bool   `json:"rebuilt,omitempty"`
+	// Replaying is true while the data is a restored backup that has not caught up with the primary (S9).
+	Replaying bool `json:"replaying,omitempty"`
+	// WantsRebuild is the reason why the agent asks for a rebuild request. If Recovery is set, it asks that this
+	// request use pg_basebackup.
+	WantsRebuild   string `json:"wants_rebuild,omitempty"`
+	RebuildCommand bool   `json:"rebuild_command,omitempty"` // the host has agent.rebuild_command
 
 	Restart RestartResult `json:"restart,omitzero"` // result of the last restart that pgproxy restart requested
 	// Settings holds the values of the settings that should be the same on all servers, except those that have
@@ -409,6 +415,12 @@ type Local struct {
 	Problems []LocalProblem `json:"problems,omitempty"`
 	Disk     *LocalDisk     `json:"disk,omitempty"` // state of the DRBD disk; nil if the server has none
 }
+
+// These values of Local.Task are the stages of a rebuild with agent.rebuild_command.
+const (
+	TaskRestore = "restore" // the command runs; its progress is unknown
+	TaskReplay  = "replay"  // the restored server replays WAL
+)
 
 // Archived describes which WAL the primary of a timeline has archived: the segments of its own timeline
 // before To, and the segments of earlier timelines between From and To.

@@ -465,13 +465,14 @@ member can record only one profile at a time.`,
 }
 
 func (c *console) recoverCommand() *cobra.Command {
-	inPlace := false
+	var o pcp.RebuildOptions
 	cmd := &cobra.Command{
 		Use:     "recover NODE",
 		Aliases: []string{"reinit"},
 		Short:   "Rebuild a server as a standby from a new base backup",
-		Long: `Rebuild NODE as a standby, using pg_basebackup from the primary. Use this command if the
-server's data directory is lost or damaged, or if "pgproxy status" tells you to.
+		Long: `Rebuild NODE as a standby, using its agent.rebuild_command or else pg_basebackup from the
+primary. Use this command if the server's data directory is lost or damaged, or if
+"pgproxy status" tells you to.
 
 The new data directory is created next to the old one, which is deleted only when the new
 standby is streaming. The server's configuration files are kept.
@@ -481,18 +482,19 @@ rebuild. The exit status is 0 if the server was rebuilt, and 1 if the command fa
 interrupted.`,
 		Args: exactArgs("NODE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
-			if err := c.prompt.confirm(func() string { return recoverPrompt(ctx, client, args[0]) }); err != nil {
+			if err := c.prompt.confirm(func() string { return recoverPrompt(ctx, client, args[0], o.FromPrimary) }); err != nil {
 				return "", err
 			}
 			bar := c.newBar(args[0])
-			sentence, err := client.Recover(ctx, args[0], inPlace, bar.show)
+			sentence, err := client.Rebuild(ctx, args[0], o, bar.show)
 			if err := bar.end(); err != nil {
 				return "", err
 			}
 			return sentence, explainInterruption(ctx, err, "the rebuild")
 		}),
 	}
-	cmd.Flags().BoolVar(&inPlace, "in-place", false, "delete the old data first; use this if disk space is short or the data directory is a mount point")
+	cmd.Flags().BoolVar(&o.InPlace, "in-place", false, "delete the old data first; use this if disk space is short or the data directory is a mount point")
+	cmd.Flags().BoolVar(&o.FromPrimary, "from-primary", false, "use pg_basebackup instead of agent.rebuild_command, also in a rebuild that is running")
 	return c.confirmable(cmd)
 }
 

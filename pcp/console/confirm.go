@@ -62,7 +62,7 @@ func (a *confirmer) confirm(question func() string) error {
 
 // recoverPrompt returns the confirmation prompt for rebuilding node. It returns "" if node is unknown or the
 // primary, or if the query fails.
-func recoverPrompt(ctx context.Context, client *pcp.Client, node string) string {
+func recoverPrompt(ctx context.Context, client *pcp.Client, node string, fromPrimary bool) string {
 	nodes, err := client.Nodes(ctx)
 	if err != nil {
 		return ""
@@ -83,6 +83,10 @@ func recoverPrompt(ctx context.Context, client *pcp.Client, node string) string 
 	}
 	if is == "" {
 		return ""
+	}
+	health, _ := client.Health(ctx) // Without it, the prompt only lacks the warning.
+	if !fromPrimary && slices.ContainsFunc(health, func(h pcp.Health) bool { return h.Name == node && h.Agent != nil && h.Agent.RebuildCommand }) {
+		return printable(fmt.Sprintf("%s is %s. A restored backup cannot be promoted until it has replayed the archive, which can take hours. Replace its data with agent.rebuild_command?", node, is))
 	}
 	return printable(fmt.Sprintf("%s is %s. Replace its data with a new base backup from %s?", node, is, primary))
 }

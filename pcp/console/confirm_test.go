@@ -38,6 +38,7 @@ func TestQuestions(t *testing.T) {
 	socket := fakeAPI{
 		"GET /v1/nodes": respondWith(`[{"name":"h1","status":"up","role":"primary"},{"name":"h2","status":"up","role":"standby","lag_bytes":0},
 			{"name":"h3","status":"down","role":"standby"}]`),
+		"GET /v1/health": respondWith(`[{"name":"h3","agent":{"rebuild_command":true}}]`),
 		"GET /v1/sessions?all=1": func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Pgproxy-Absent", "{}")
 			respondWith(`[{"member":"h3","id":46,"user":"app","database":"app","application_name":"nightly","state":"active","backend":"h1",
@@ -50,9 +51,11 @@ func TestQuestions(t *testing.T) {
 	}
 	defer client.Close()
 	for want, got := range map[string]string{
-		"h2 is a healthy standby, 0 B behind. Replace its data with a new base backup from h1?": recoverPrompt(t.Context(), client, "h2"),
-		"h3 is down. Replace its data with a new base backup from h1?":                          recoverPrompt(t.Context(), client, "h3"),
-		"Make h2 the primary instead of h1?":                                                    promotePrompt(t.Context(), client, "h2", true),
+		"h2 is a healthy standby, 0 B behind. Replace its data with a new base backup from h1?": recoverPrompt(t.Context(), client, "h2", false),
+		"h3 is down. Replace its data with a new base backup from h1?":                          recoverPrompt(t.Context(), client, "h3", true),
+		"h3 is down. A restored backup cannot be promoted until it has replayed the archive, which can take hours. " +
+			"Replace its data with agent.rebuild_command?": recoverPrompt(t.Context(), client, "h3", false),
+		"Make h2 the primary instead of h1?": promotePrompt(t.Context(), client, "h2", true),
 		"These transactions will be aborted unless they finish in time (use --wait 5m to wait for them):\n" +
 			"  h3/46 app@app nightly 12.0s INSERT INTO demo\nMake h2 the primary instead of h1?": promotePrompt(t.Context(), client, "h2", false),
 	} {
@@ -60,7 +63,7 @@ func TestQuestions(t *testing.T) {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
-	if got := recoverPrompt(t.Context(), client, "h9") + recoverPrompt(t.Context(), client, "h1") + promotePrompt(t.Context(), client, "h1", false); got != "" {
+	if got := recoverPrompt(t.Context(), client, "h9", false) + recoverPrompt(t.Context(), client, "h1", false) + promotePrompt(t.Context(), client, "h1", false); got != "" {
 		t.Errorf("%q is asked about an order that is refused", got)
 	}
 }

@@ -162,7 +162,7 @@ func nodesTable(nodes []pcp.Node, v view) string {
 		rows[i] = []string{
 			n.Name, n.Address, n.Status, role, strconv.Itoa(n.Weight), optional(n.Timeline, decimal),
 			optional(n.LagBytes, size), optional(n.LagSeconds, seconds),
-			orDash(n.ReplicationState), orDash(syncState(n, v)), shortTime(n.Since, v.now),
+			orDash(cmp.Or(n.Task, n.ReplicationState)), orDash(syncState(n, v)), shortTime(n.Since, v.now),
 		}
 	}
 	if slices.ContainsFunc(nodes, func(n pcp.Node) bool { return n.FailoverPriority != nil }) {

@@ -60,6 +60,13 @@ type Server struct {
 	Restores bool
 	// Streamed is the WAL position that the WAL receiver has reached, or 0 if the server is not streaming.
 	Streamed cluster.LSN
+	// Replayed is the replay position of a running standby. DelaysReplay is true while it waits for
+	// recovery_min_apply_delay.
+	Replayed     cluster.LSN
+	DelaysReplay bool
+	// ReplayTimeline is the timeline that replay had reached after Replayed was read. It is known only for a restored
+	// server that waits for WAL or streams, and otherwise 0.
+	ReplayTimeline uint32
 
 	DiskSlow bool
 	Delayed  bool // true if recovery_min_apply_delay is set
@@ -82,6 +89,7 @@ type Files struct {
 	Left    bool   // true if a rebuild is unfinished, or has left old directories to remove
 	Moving  bool   // true if a complete base backup has not been fully moved into place
 	Rebuilt uint64 // ID of the rebuild request (cluster.Recovery) that produced the current data directory
+	Replay  Replay // what the current data directory has to replay after a restore
 	Upgrade UpgradeFiles
 }
 
@@ -129,6 +137,11 @@ type View struct {
 	// moved up to the current time when the agent starts or resumes after a pause.
 	QuorumUntil time.Time
 
+	HasCommand   bool // true if the host has agent.rebuild_command
+	Unusable     Unusable
+	Replay       ReplayWatch
+	StallTimeout time.Duration // takes the place of ReplayStallTimeout unless it is 0
+
 	Disk        DiskView
 	Managed     bool // failover.mode is managed
 	FenceAfter  time.Duration
@@ -174,7 +187,7 @@ const StreamAfterRewindTimeout = 2 * time.Minute
 // Next returns the step that the agent should take next. It is level-triggered: once v shows the effect of a
 // step, Next stops returning that step.
 func Next(v View) Step {
-	s := next(v)
+	s := v.askLeader(next(v))
 	s.For = v.purpose(s)
 	t, ok := v.Tried[s.Action]
 	if s.Action == ActionNone || !ok || t.For != s.For {
@@ -191,6 +204,9 @@ func Next(v View) Step {
 // runs immediately.
 func (v View) purpose(s Step) string {
 	p := fmt.Sprintf("%s from=%q operation=%d recovery=%d in-place=%t", s.Action, s.Source, s.Operation, s.Recovery, s.InPlace)
+	if s.FromPrimary {
+		p += " from-primary"
+	}
 	if s.Restart != 0 {
 		p += fmt.Sprintf(" restart=%d", s.Restart)
 	}
@@ -225,9 +241,9 @@ func next(v View) Step {
 		return nextDetached(v, b)
 	case fence:
 		return Step{Action: ActionFence, Why: fmt.Sprintf("this member has had no majority for %v", v.fenceAfter())}
-	case b.Recovery != nil && v.Files.Rebuilt != b.Recovery.ID && v.State.Operation == nil:
+	case b.Recovery != nil && (v.Files.Rebuilt != b.Recovery.ID || b.Recovery.FromPrimary && v.Files.Replay.Pending()) && v.State.Operation == nil:
 		return nextRecovery(v, b)
-	case !v.Managed && v.Server.Streaming && (v.Files.Marker || v.Files.Left):
+	case !v.Managed && v.settled() && (v.Files.Marker || v.Files.Left || v.Files.Replay.Pending()):
 		return Step{Action: ActionCleanUp, Why: "the rebuilt server is streaming"}
 	case !v.Managed:
 		return wait("failover.mode is not managed")
@@ -332,7 +348,7 @@ func nextRecovery(v View, b *cluster.Backend) Step {
 	}
 	return Step{
 		Action: ActionRebuild, Source: v.State.Primary, Recovery: b.Recovery.ID,
-		InPlace: b.Recovery.InPlace || v.Files.InPlace, Why: "a rebuild was requested",
+		InPlace: b.Recovery.InPlace || v.Files.InPlace, FromPrimary: b.Recovery.FromPrimary, Why: "a rebuild was requested",
 	}
 }
 
@@ -528,17 +544,19 @@ func nextRunningStandby(v View, b *cluster.Backend) Step {
 		return rebuildStep(v, fmt.Sprintf("the server's timeline %d differs from the cluster's timeline of the same number, which pg_rewind cannot detect", s.Timeline))
 	case !v.canFollow():
 		return rewindStep(v, v.describeDivergence())
+	case v.replayedBeyondFork():
+		return rewindStep(v, fmt.Sprintf("the restored server has replayed timeline %d beyond the cluster's fork", s.ReplayTimeline))
 	case v.State.Restarting(v.Backend) && v.State.Restart.Request != v.Restart.Request && v.State.Operation == nil:
 		return Step{Action: ActionRestartStandby, Source: v.State.Primary, Restart: v.State.Restart.Request, Why: "a restart was requested"}
 	case s.Insufficient != "" && v.State.Operation == nil:
 		return Step{Action: ActionRestartStandby, Source: v.State.Primary, Why: "WAL replay is paused: " + s.Insufficient}
 	case s.Follows != v.State.Primary:
 		return Step{Action: ActionFollow, Source: v.State.Primary, Why: v.State.Primary + " is the primary"}
-	case s.Streaming && (v.Files.Marker || v.Files.Left || v.Files.Fenced):
+	case v.settled() && (v.Files.Marker || v.Files.Left || v.Files.Fenced || v.Files.Replay.Pending()):
 		return Step{Action: ActionCleanUp, Why: "the server is streaming"}
 	case s.Streaming:
 		return wait("the server is streaming from %s", v.State.Primary)
-	case s.LogGone:
+	case s.LogGone && !v.Files.Replay.Pending(): // A restored server gives the archive ReplayStallTimeout.
 		return rebuildStep(v, v.State.Primary+" no longer has the WAL that this server needs")
 	case v.Files.Marker && !v.NotStreamingSince.IsZero() && v.Now.Sub(v.NotStreamingSince) >= StreamAfterRewindTimeout:
 		return rebuildStep(v, fmt.Sprintf("the server was rewound and has not streamed for %v", StreamAfterRewindTimeout))
@@ -636,7 +654,7 @@ func rewindStep(v View, why string) Step {
 func rebuildStep(v View, why string) Step {
 	s := Step{Action: ActionRebuild, Source: v.State.Primary, InPlace: v.Files.InPlace, Why: why}
 	if b := v.State.Backend(v.Backend); b.Recovery != nil {
-		s.Recovery = b.Recovery.ID
+		s.Recovery, s.FromPrimary = b.Recovery.ID, b.Recovery.FromPrimary
 	}
 	return s
 }
@@ -679,6 +697,9 @@ func (s Step) String() string {
 	}
 	if s.InPlace {
 		b.WriteString(" in place")
+	}
+	if s.FromPrimary {
+		b.WriteString(" with pg_basebackup")
 	}
 	if s.Operation != 0 {
 		fmt.Fprintf(&b, " for operation %d", s.Operation)

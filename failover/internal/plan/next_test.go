@@ -19,7 +19,7 @@ var scriptStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 // system identifier 7, unless a script specifies otherwise. WAL positions are hexadecimal. The commands are:
 //
 //	state [primary=NAME|former=NAME] [timeline=N] [fork=N:LSN] [term=N:NAME] [failover=off]
-//	    sets the cluster state; each input line is NAME STATUS [ROLE] [rebuild] [recovery=ID[,in-place] [kept]]
+//	    sets the cluster state; each input line is NAME STATUS [ROLE] [rebuild] [recovery=ID[,in-place] [kept] [from-primary]]
 //	operation KIND PHASE old=NAME [target=NAME] [candidate=NAME]
 //	    sets the operation in progress, which has the ID 5
 //	server STATE WORD...
@@ -39,6 +39,7 @@ func TestNext(t *testing.T) {
 			switch d.Cmd {
 			case "state":
 				v.State, v.Now, v.Tried = scriptState(t, d), scriptStart, map[Action]Attempt{}
+				v.Replay = ReplayWatch{}
 				v.QuorumUntil, v.Backend = v.Now.Add(time.Hour), "h2"
 				d.MaybeScanArgs(t, "me", &v.Backend)
 				return "ok"
@@ -65,6 +66,7 @@ func TestNext(t *testing.T) {
 			default:
 				d.Fatalf(t, "unknown command %s", d.Cmd)
 			}
+			v.Replay.Observe(&v, false)
 			return Next(v).String() + "\n" + showReport(Report(v))
 		})
 	})
@@ -118,6 +120,8 @@ func scriptState(t *testing.T, d *datadriven.TestData) *cluster.State {
 				id, place, _ := strings.Cut(value, ",")
 				b.Rebuild = true
 				b.Recovery = &cluster.Recovery{ID: number(t, d, id, 10), InPlace: place != ""}
+			case "from-primary":
+				b.Recovery.FromPrimary = true
 			case "kept": // the backend's old data may still be needed
 				b.Rebuild = false
 			default:
@@ -151,7 +155,7 @@ func scriptServer(t *testing.T, d *datadriven.TestData, v *View) {
 	s := Server{SystemID: 7, Timeline: v.State.Timeline, Rewindable: true}
 	v.Files, v.Stopped, v.DownSince, v.NotStreamingSince, v.QuorumUntil = Files{}, StoppedUnknown, v.Now, time.Time{}, v.Now.Add(time.Hour)
 	v.PrimaryOf, v.Updated, v.CrashedAgain, v.StoppingSince = 0, false, false, v.Now
-	v.Disk = DiskView{Shared: v.State.Disk != nil}
+	v.Disk, v.HasCommand = DiskView{Shared: v.State.Disk != nil}, d.HasArg("command")
 	if err := s.State.UnmarshalText([]byte(d.CmdArgs[0].Key)); err != nil || s.State == cluster.ServerUnknown {
 		d.Fatalf(t, "state of the server %s", d.CmdArgs[0].Key)
 	}
@@ -219,6 +223,13 @@ func scriptServer(t *testing.T, d *datadriven.TestData, v *View) {
 			v.Files.Left = true
 		case "rebuilt":
 			v.Files.Rebuilt = number(t, d, value, 10)
+		case "command":
+		case "replay":
+			v.Files.Replay = Replay{From: 0x100, To: cluster.LSN(number(t, d, value, 16)), Timeline: 1}
+		case "replayed":
+			s.Replayed, s.ReplayTimeline = cluster.LSN(number(t, d, value, 16)), s.Timeline
+		case "replay-tl":
+			s.ReplayTimeline = uint32(number(t, d, value, 10))
 		case "cold":
 			v.Stopped = StoppedBeforeAgent
 		case "halted":
@@ -264,6 +275,9 @@ func showReport(l cluster.Local) string {
 		{"restarted", l.Restarted},
 		{"flushed", l.Flushed},
 		{"rebuilt", l.Rebuilt},
+		{"replaying", l.Replaying},
+		{"wants-rebuild", l.WantsRebuild != ""},
+		{fmt.Sprintf("%s=%.0f%%", l.Task, 100*l.Progress), l.Task != ""},
 		{"crashed-again", l.CrashedAgain},
 	} {
 		if f.is {

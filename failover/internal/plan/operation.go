@@ -201,11 +201,13 @@ func Report(v View) cluster.Local {
 	if s.Follows != "" && s.Follows == v.State.Primary {
 		l.Streamed = s.Streamed
 	}
-	l.Trouble, l.CrashedAgain = Next(v).Trouble, v.awaitsMove()
+	step := Next(v)
+	l.Trouble, l.WantsRebuild, l.RebuildCommand, l.CrashedAgain = step.Trouble, step.Wants, v.HasCommand, v.awaitsMove()
 	if b := v.State.Backend(v.Backend); b != nil && b.Recovery != nil {
 		l.Recovery = b.Recovery.ID
 		l.Rebuilt = v.Files.Rebuilt == b.Recovery.ID
 	}
+	v.reportReplay(&l)
 	if o := v.State.Operation; o != nil {
 		l.Operation = o.ID
 		reportOperation(v, o, &l)

@@ -20,7 +20,7 @@ const (
 	ActionPromote               // promote the standby and wait until it is a primary on a new timeline
 	ActionFollow                // set primary_conninfo and primary_slot_name to replicate from Source
 	ActionRewind                // stop the server, run pg_rewind against Source, and start it as a standby
-	ActionRebuild               // run pg_basebackup from Source and replace the old directories
+	ActionRebuild               // run pg_basebackup from Source, or agent.rebuild_command, and replace the old directories
 	ActionFence                 // stop writes by restarting the primary as a standby without primary_conninfo
 	ActionCleanUp               // remove what a rewind, rebuild or fence left on disk, once the server works again
 	ActionConvert               // run pg_upgrade, and test the result on a private socket
@@ -99,11 +99,14 @@ type Step struct {
 	Recovery  uint64 // ID of the rebuild request (cluster.Recovery) that the step belongs to, or 0
 	Restart   uint64 // ID of the restart request (cluster.Restart.Request) that the step belongs to, or 0
 	InPlace   bool   // true if ActionRebuild removes the old data first
-	SetAside  bool   // true if ActionUndoConvert must not leave the old data directory in place
-	Back      bool   // true if ActionSwitchVersion returns to the old version; SetAside then applies too
+	// FromPrimary is true if ActionRebuild must use pg_basebackup.
+	FromPrimary bool
+	SetAside    bool // true if ActionUndoConvert must not leave the old data directory in place
+	Back        bool // true if ActionSwitchVersion returns to the old version; SetAside then applies too
 	// For identifies the step and the cluster state that it is meant for. If it equals Attempt.For, the step
 	// is a retry.
 	For     string
 	Why     string
 	Trouble string
+	Wants   string // see cluster.Local.WantsRebuild
 }

@@ -135,7 +135,12 @@ func RunShell(ctx context.Context, command, dir string, environment []string, ti
 
 // ReadControl runs pg_controldata and parses its output.
 func (s *Server) ReadControl(ctx context.Context) (datadir.Control, error) {
-	out, err := s.Command(ctx, "pg_controldata", "-D", s.Paths().Data).Output()
+	return s.ReadControlIn(ctx, s.Paths().Data)
+}
+
+// ReadControlIn is like ReadControl for another data directory.
+func (s *Server) ReadControlIn(ctx context.Context, dir string) (datadir.Control, error) {
+	out, err := s.Command(ctx, "pg_controldata", "-D", dir).Output()
 	if err != nil {
 		return datadir.Control{}, fmt.Errorf("run pg_controldata: %w", CommandError(err))
 	}
