@@ -145,7 +145,7 @@ func (p *Plan) Leftovers(server Paths) []string {
 	dirs := []string{p.workWAL()}
 	switch {
 	case p.Switched && server == p.New:
-		dirs = slices.Concat(dirs, p.inTablespaces(p.From), []string{p.OldWAL(), p.Old.Data, p.Old.ConfigDirectory()})
+		dirs = slices.Concat(dirs, p.inTablespaces(p.From), []string{p.OldWAL(), p.Old.Data, p.Old.ConfigDirectory(), filepath.Join(p.New.Data, filepath.Dir(Bundle))})
 	case !p.Switched && server == p.Old && !exists(p.New.Data):
 		dirs = append(dirs, p.New.ConfigDirectory())
 	}

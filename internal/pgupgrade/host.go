@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
 // A Host carries out a Plan. Only one of its methods may run at a time.
@@ -29,6 +31,9 @@ type Host struct {
 	Stop func(ctx context.Context, data string) error
 	// Progress is called with a description of each step that begins.
 	Progress func(step string)
+	// StandbySlot is the replication slot of a standby that will call Unpack, or "". Link then writes the bundle, and
+	// Verify creates the slot.
+	StandbySlot string
 }
 
 func (h *Host) old() server { return server{h.Old, h, h.From} }
@@ -86,6 +91,9 @@ func (h *Host) Link(ctx context.Context) error {
 	if err := h.converted().configure(); err != nil { // The files may have changed since Create.
 		return err
 	}
+	if h.StandbySlot != "" {
+		return h.linkAndPack(ctx)
+	}
 	return h.link(ctx, h.old(), h.converted(), nil)
 }
 
@@ -129,6 +137,9 @@ func (h *Host) Verify(ctx context.Context) (systemID uint64, timeline uint32, er
 
 func (h *Host) verify(ctx context.Context, s server, options []string) (systemID uint64, timeline uint32, err error) {
 	err = s.while(ctx, options, func() error {
+		if h.StandbySlot != "" { // The slot must precede the first checkpoint. The standby checks it, and reports a failure.
+			_, _ = s.query(ctx, "SELECT pg_create_physical_replication_slot("+sqlquote.Literal(h.StandbySlot)+", true)")
+		}
 		rows, err := s.query(ctx, "SELECT system_identifier || ' ' || timeline_id FROM pg_control_system(), pg_control_checkpoint()")
 		if err != nil {
 			return err
@@ -151,8 +162,8 @@ func (h *Host) Undo(ctx context.Context) error {
 		return err
 	}
 	// pg_upgrade renames the control file before it links the first file.
-	if control := filepath.Join(h.Old.Data, "global", "pg_control"); !exists(control) {
-		return move(control+".old", control)
+	if Disabled(h.Old.Data) {
+		return move(controlFile(h.Old.Data)+".old", controlFile(h.Old.Data))
 	}
 	return nil
 }

@@ -37,12 +37,8 @@ func (s server) sample(ctx context.Context) error {
 		return err
 	}
 	defer witness.Close(ctx)
-	limited := ctx
-	if deadline, ok := ctx.Deadline(); ok {
-		var cancel context.CancelFunc
-		limited, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
-		defer cancel()
-	}
+	limited, cancel := halfOf(ctx)
+	defer cancel()
 	cfg = cfg.Copy()
 	cfg.RuntimeParams["default_statistics_target"], cfg.RuntimeParams["vacuum_cost_delay"] = "1", "0"
 	analyze(limited, cfg, runtime.NumCPU())
@@ -52,6 +48,14 @@ func (s server) sample(ctx context.Context) error {
 	}
 	s.awaitRecovery(ctx)
 	return atomicfile.Write(record, nil, 0o600)
+}
+
+// halfOf returns a context that ends after half of the time that ctx has left.
+func halfOf(ctx context.Context) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok {
+		return context.WithTimeout(ctx, time.Until(deadline)/2)
+	}
+	return context.WithCancel(ctx)
 }
 
 // awaitRecovery waits until the private server accepts connections again, or is gone. A fast shutdown can hang if it begins
