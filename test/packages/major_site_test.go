@@ -157,7 +157,13 @@ func (s *majorSite) prepare(version int, options string) {
 	s.onServers(func(m *machine) { m.run(fmt.Sprintf("pgproxy upgrade prepare %d --yes %s", version, options)) })
 }
 
-func (s *majorSite) status() (status pcp.Status) {
+// commandStatus is a part of the output of pgproxy status, whose fields differ from those of pcp.Status.
+type commandStatus struct {
+	Watchdog pcp.Watchdog
+	Nodes    []pcp.Node
+}
+
+func (s *majorSite) status() (status commandStatus) {
 	s.t.Helper()
 	out := s.hosts["h3"].wait("h3 responds", "", "pgproxy status -o json; [ $? != 2 ] && pgproxy watchdog >/dev/null")
 	if err := json.Unmarshal([]byte(out), &status); err != nil {
