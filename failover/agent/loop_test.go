@@ -54,7 +54,7 @@ func TestReportBeforeRebuild(t *testing.T) {
 		now := time.Now()
 		l.applyInspection(inspection{
 			began: now, ended: now, Server: Server{State: cluster.ServerStarting},
-			files: Files{Rebuilt: c.rebuilt}, filesErr: c.filesErr, err: errors.Join(unseen, c.filesErr),
+			files: Files{Rebuilt: c.rebuilt, Upgrade: UpgradeFiles{Known: c.filesErr == nil}}, filesErr: c.filesErr, err: errors.Join(unseen, c.filesErr),
 		})
 		l.report()
 		if r := l.a.Local(); r.Trouble != c.want {
