@@ -157,7 +157,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 	case p.state.FailoverOff:
 		return cause.Quote("failover is off")
 	case p.state.OldVersion() != nil && !slices.ContainsFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Name != old.Name && !b.Rebuild }):
-		return &cause.Cause{Code: cause.NoneUpgraded, Primary: old.Name}
+		return p.whyNoneUpgraded(old)
 	}
 	if other := p.otherHost(old); other != nil {
 		return cause.Quote(p.whyNotMoved(old, other))

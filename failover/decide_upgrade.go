@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -75,6 +76,16 @@ func finishConvertPhase(p *pass) {
 		return
 	}
 	p.advance(cluster.PhasePromote, o.Target, why)
+}
+
+// whyNoneUpgraded returns the reason why the lost primary is not replaced before a standby has caught up with an upgrade.
+func (p *pass) whyNoneUpgraded(old *cluster.Backend) *cause.Cause {
+	for i := range p.state.Backends {
+		if b := &p.state.Backends[i]; p.state.OnlyUpgraded(b, p.agentReport(b)) {
+			return &cause.Cause{Code: cause.OnlyUpgraded, Primary: old.Name, Standby: b.Name}
+		}
+	}
+	return &cause.Cause{Code: cause.NoneUpgraded, Primary: old.Name}
 }
 
 // awaitsFirstRebuild reports whether the rebuild of b has to wait for that of the standby that restores failover after an

@@ -15,17 +15,24 @@ func (c *Client) Downgrade(ctx context.Context, node string, fn func(Event) erro
 	return stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, AcceptLoss: true, HostOff: true}, fn)
 }
 
-// downgradeCommand returns the command that makes node the primary with the old version's data (S14). present lists the
-// members that are in contact with the leader.
+// downgradeCommand returns the command that makes node the primary with the old version's data (S14). If node has the new
+// version's data instead, the command promotes that. present lists the members that are in contact with the leader.
 func downgradeCommand(state *cluster.State, reports cluster.Reports, present []string, node string, hostOff bool) (cluster.Command, error) {
 	c := cluster.Command{Kind: cluster.KindDowngrade, Expect: state.Epoch, Backend: node}
 	old, lost := state.OldVersion(), state.Backend(state.LastPrimary())
 	if old == nil || lost == nil {
 		return c, conflict("--host-is-off applies only between the commit of a major upgrade and the first rebuilt standby; nothing was changed")
 	}
-	version := 0
+	version, upgraded := 0, ""
 	for _, b := range state.Backends {
-		if l := agentReport(reports, b.Agent, b.Name); l != nil && l.OldVersion != 0 && b.Status != cluster.StatusDetached && slices.Contains(present, b.Agent) {
+		l := agentReport(reports, b.Agent, b.Name)
+		if l == nil || b.Status == cluster.StatusDetached || !slices.Contains(present, b.Agent) {
+			continue
+		}
+		if state.OnlyUpgraded(&b, l) && upgraded != node {
+			upgraded = b.Name
+		}
+		if l.OldVersion != 0 {
 			c.Due, version = append(c.Due, b.Name), l.OldVersion
 		}
 	}
@@ -33,6 +40,10 @@ func downgradeCommand(state *cluster.State, reports cluster.Reports, present []s
 	switch first := state.Backend(old.Standby); {
 	case slices.Contains(present, lost.Agent):
 		return c, conflict("only %s has the commits since the upgrade, and its host is running; start its server, or switch the host off to give them up", lost.Name)
+	case upgraded == node && !hostOff:
+		return cluster.Command{Kind: cluster.KindAcceptLoss, Backend: node, Override: true}, nil
+	case upgraded != "" && !slices.Contains(c.Due, upgraded):
+		return c, conflict("%s has every commit from before the upgrade, but only with the new version; promote it, and omit --host-is-off", upgraded)
 	case !slices.Contains(c.Due, node):
 		return c, conflict("%s has no data of the old version that could be promoted, or it is detached or does not report", node)
 	case node != old.Standby && slices.Contains(c.Due, old.Standby):

@@ -31,4 +31,16 @@ func TestDowngradeCommand(t *testing.T) {
 			t.Errorf("%+v: got %q, want %q", c, got, c.want)
 		}
 	}
+
+	state.SystemID, state.Backends[1].Status = 8, cluster.StatusRecovering
+	*reports["h2"].Local = cluster.Local{Backend: "h2", Server: cluster.ServerStandby, SystemID: 8}
+	present := []string{"h2", "h3"}
+	if c, err := downgradeCommand(state, reports, present, "h2", false); c.Kind != cluster.KindAcceptLoss || !c.Override || err != nil {
+		t.Errorf("a linked standby gets %+v (%v), want the loss accepted with Override", c, err)
+	}
+	for _, node := range present {
+		if _, err := downgradeCommand(state, reports, present, node, true); !strings.Contains(fmt.Sprint(err), "h2 has every commit") {
+			t.Errorf("the return to %s gives %v, want the advice to promote the linked h2", node, err)
+		}
+	}
 }

@@ -196,6 +196,8 @@ func (a *Agent) inspectControl(ctx context.Context, dir string, s *inspection) e
 		return err
 	}
 	s.Clean, s.WasPrimary, s.SystemID, s.Rewindable = clean, c.WasPrimary(), c.SystemID, c.Rewindable
+	// Until its first start, a linked directory has the control file that pg_upgrade has left on the primary.
+	s.Backup = s.Backup || s.files.Replay.Linked && s.WasPrimary && c.Checkpoint == s.files.Replay.From
 	s.End, s.Timeline = end, timeline
 	return err
 }

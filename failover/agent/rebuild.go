@@ -66,7 +66,14 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 	if err != nil {
 		return err
 	}
-	s := &swap{Recovery: t.step.Recovery, Phase: swapCopying, InPlace: t.step.InPlace, Dirs: p.dirs(), Command: a.usesCommand(t)}
+	s := &swap{Recovery: t.step.Recovery, Phase: swapCopying, InPlace: t.step.InPlace, Dirs: p.dirs()}
+	if s.LinkedFrom, err = a.upgrade.linksFrom(t); err != nil {
+		return err
+	}
+	fill := a.upgrade.link
+	if s.LinkedFrom == "" {
+		fill, s.Command = a.runBaseBackup, a.usesCommand(t)
+	}
 	if s.Command && old != nil && old.Command && old.Phase == swapCopying && old.Recovery == s.Recovery && old.InPlace == s.InPlace && slices.Contains(old.Dirs, p.data) {
 		s = old // The command continues on the same directory.
 	} else if err := a.beginRebuild(ctx, t, p, s, old); err != nil {
@@ -77,7 +84,7 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 		if err := a.restorer.fill(ctx, t, p, s); err != nil {
 			return err
 		}
-	} else if err := a.runBaseBackup(ctx, t, source, p, s); err != nil {
+	} else if err := fill(ctx, t, source, p, s); err != nil {
 		// If ctx was canceled, a more urgent step is waiting, and the partial backup is removed later.
 		if !s.InPlace && ctx.Err() == nil {
 			err = errors.Join(err, a.removeNewDirs(s))

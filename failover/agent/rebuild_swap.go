@@ -37,6 +37,8 @@ type swap struct {
 	Dirs []string `json:"dirs"`
 	// Command is true if agent.rebuild_command fills the directories. It continues with incomplete ones.
 	Command bool `json:"command,omitempty"`
+	// LinkedFrom is the old major version's data directory if the new directories share its table files (S14), or "".
+	LinkedFrom string `json:"linked_from,omitempty"`
 	// Replay is what the new directories have to replay. It is set when they are complete.
 	Replay plan.Replay `json:"replay,omitzero"`
 }
@@ -177,6 +179,9 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 	if err := datadir.KillAll(ctx, data+oldSuffix); err != nil {
 		return fmt.Errorf("kill old server: %w", err)
 	}
+	if err := s.giveUpOldVersion(ctx); err != nil {
+		return err
+	}
 	// Free the old server's shared memory, because the new server may need as much.
 	pgproc.FreeMemory(data + oldSuffix)
 	for _, d := range s.Dirs {
@@ -190,7 +195,7 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 			return err
 		}
 	}
-	if err := a.files.setRebuilt(s); err != nil {
+	if err := errors.Join(a.files.setRebuilt(s), s.removeOldTablespaces()); err != nil {
 		return err
 	}
 	// Clear the records of a rewind or a fence. They applied to the old data directory, not to the new one.

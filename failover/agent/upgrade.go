@@ -13,6 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
 )
@@ -122,6 +123,9 @@ func (k *upgradeKeeper) runStep(ctx context.Context, t *task) error {
 		if t.step.Back {
 			return k.switchBack(ctx, t, h)
 		}
+		if t.state.Links(k.a.deps.Backend) {
+			k.stopInOrder(ctx)
+		}
 		return k.switchVersion(ctx, h, f)
 	}
 }
@@ -132,6 +136,9 @@ func (k *upgradeKeeper) convert(ctx context.Context, t *task, h *pgupgrade.Host)
 	f := UpgradeFiles{Operation: t.step.Operation}
 	if err := k.record(f); err != nil {
 		return &finalError{err}
+	}
+	if standby := t.state.Upgrade.Link; standby != "" {
+		h.StandbySlot = plan.SlotName(standby)
 	}
 	limit := t.state.Upgrade.MaxPause
 	left := limit - max(t.state.Operation.Since.Sub(t.state.Interruption.Since), 0)

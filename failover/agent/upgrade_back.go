@@ -33,11 +33,13 @@ func (k *upgradeKeeper) saveForDowngrade() error {
 }
 
 // keepsOldData reports whether a host that has switched to the new version could start a standby on its old data. A
-// rebuild never touches the old data directory, but it replaces the tablespaces, which both versions use.
+// base backup never touches the old data directory, but it replaces the tablespaces, which both versions use.
 func (k *upgradeKeeper) keepsOldData(p *pgupgrade.Plan) bool {
 	s, err := k.a.files.swap()
 	switch {
 	case err != nil || !disk.Exists(filepath.Join(p.Old.Data, "standby.signal")) || !disk.Exists(k.path(oldLayoutRecord)):
+		return false
+	case pgupgrade.Disabled(p.Old.Data), s != nil && s.LinkedFrom != "" && s.Phase != swapCopying:
 		return false
 	case s == nil:
 		return !disk.Exists(filepath.Join(p.New.Data, "PG_VERSION"))

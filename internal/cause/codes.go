@@ -93,6 +93,7 @@ const (
 	UpgradeFailed  Code = "upgrade_failed"
 	OnlyCopy       Code = "only_copy"
 	NoneUpgraded   Code = "none_upgraded"
+	OnlyUpgraded   Code = "only_upgraded"
 	Downgraded     Code = "downgraded"
 )
 

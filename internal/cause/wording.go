@@ -35,6 +35,7 @@ var Wording = map[Code]string{
 	UpgradeTouched: "the upgrade may have changed its files",
 	UpgradeFailed:  "the upgrade failed",
 	NoneUpgraded:   "no standby has the new major version yet; start {primary}, or if its host is destroyed, see upgrades.md on returning to the old version",
+	OnlyUpgraded:   "{standby} may lack commits since the upgrade; start {primary}, or if its host is destroyed, run pgproxy promote {standby} --accept-loss",
 	Downgraded:     "the cluster has returned to the old major version, without the commits since the upgrade",
 	OnlyCopy:       "only {standby} has all commits, and it cannot be promoted: {inner}",
 }

@@ -53,7 +53,7 @@ func (e *edit) begin(old *Backend, c Command) error {
 	o.ID = e.Epoch
 	e.Operation = &o
 	if o.Kind == MajorUpgrade {
-		e.Upgrade = &Upgrade{ID: o.ID, Version: c.Upgrade.Version, MaxPause: c.Upgrade.MaxPause, Shared: c.Upgrade.Shared}
+		e.Upgrade = &Upgrade{ID: o.ID, Version: c.Upgrade.Version, MaxPause: c.Upgrade.MaxPause, Shared: c.Upgrade.Shared, Link: c.Upgrade.Link}
 	}
 	e.recordWALEnds(c)
 	return nil

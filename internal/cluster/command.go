@@ -225,7 +225,7 @@ type Command struct {
 	Token  string `json:"token,omitempty"` // used by KindRenameStandbys and KindImpostor
 	// Override is set in a KindAdoptPrimary to accept Backend with any timeline and system identifier. Unlike
 	// Renew, it marks no server to be rebuilt, so it suits a cluster without agents. A KindClearPrimary with
-	// Override forgets the former primary, the timeline and the system identifier.
+	// Override forgets the former primary, the timeline and the system identifier. For KindAcceptLoss, see acceptLoss.
 	Override bool          `json:"override,omitempty"`
 	Takeover *Takeover     `json:"takeover,omitempty"` // used by KindTakeover
 	CatchUp  *CatchUp      `json:"catch_up,omitempty"` // used by KindCatchUp
@@ -267,8 +267,8 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindDowngrade, c.FromPrimary, c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits, cause.NoneUpgraded),
-		c.Cause.Is(cause.CertificateRejected), c.Upgrade != nil && (c.Upgrade.Shared != nil || c.Upgrade.Crashed):
+	case c.Kind >= KindDowngrade, c.FromPrimary, c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits, cause.NoneUpgraded, cause.OnlyUpgraded),
+		c.Cause.Is(cause.CertificateRejected), c.Upgrade != nil && (c.Upgrade.Shared != nil || c.Upgrade.Crashed || c.Upgrade.Link != ""):
 		return SixthRelease
 	case c.Kind >= KindMarks, c.Cause != nil, c.Shared != nil, c.Logical != nil, c.Slots != nil, c.Upgrade != nil,
 		c.Kind == KindClearPrimary && c.Override:

@@ -38,6 +38,9 @@ var addedInSixthRelease = []string{
 	"cluster.Kind = downgrade",
 	"cause.Code = none_upgraded",
 	"cause.Code = downgraded",
+	"cluster.Upgrade link,omitempty string",
+	"cluster.Upgrade link_marked,omitempty bool",
+	"cause.Code = only_upgraded",
 	"cluster.Command from_primary,omitempty bool",
 	"cluster.Recovery from_primary,omitempty bool",
 }

@@ -422,6 +422,9 @@ const (
 	TaskReplay  = "replay"  // the restored server replays WAL
 )
 
+// TaskLink is the value of Local.Task while a standby links its table files after a major upgrade. TaskReplay follows.
+const TaskLink = "link"
+
 // Archived describes which WAL the primary of a timeline has archived: the segments of its own timeline
 // before To, and the segments of earlier timelines between From and To.
 type Archived struct {

@@ -286,13 +286,20 @@ func (g *Guarantee) suspend(id uint64, at time.Time, standbys ...string) *Guaran
 
 var errFailoverOff = errors.New("failover is off, so the primary cannot be replaced; run pgproxy failover on first")
 
-// acceptLoss records an operator's command to promote b even though it may lack acknowledged commits.
+// acceptLoss records an operator's command to promote b even though it may lack acknowledged commits. c.Override
+// states that b is State.OnlyUpgraded, and ends its rebuild.
 func (e *edit) acceptLoss(b *Backend, c Command) error {
+	upgraded := c.Override && e.OldVersion() != nil && b.Status == StatusRecovering
+	if upgraded {
+		if err := e.recovered(b, c); err != nil {
+			return err
+		}
+	}
 	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
 	// A failover can also wait without failover.synchronous, for example because the standby has lost WAL.
 	waits := e.Format >= FifthRelease && slices.ContainsFunc(e.Problems, Problem{Kind: ProblemNotReplaced, Backend: e.LastPrimary()}.Same)
 	switch {
-	case e.Guarantee == nil && !disk && b.Preference.Promotable() && !waits:
+	case e.Guarantee == nil && !disk && b.Preference.Promotable() && !waits && !upgraded:
 		return errors.New("failover.synchronous is off; use pgproxy detach to give up a lost server")
 	case e.FailoverOff:
 		return errFailoverOff

@@ -38,6 +38,10 @@ type Upgrade struct {
 	// operator has returned to that version. Both require SixthRelease.
 	Old        *OldVersion `json:"old,omitempty"`
 	Downgraded bool        `json:"downgraded,omitempty"`
+	// Link names the standby that is to keep its table files after the commit, until it has the new version. LinkMarked is
+	// true if it needed a rebuild even before the commit. Both require SixthRelease.
+	Link       string `json:"link,omitempty"`
+	LinkMarked bool   `json:"link_marked,omitempty"`
 }
 
 // Conversion is an agent's report that PhaseConvert has ended on its host.
@@ -79,6 +83,17 @@ func (s *State) Upgrading() *Upgrade {
 		return u
 	}
 	return nil
+}
+
+// Links reports whether the last upgrade is committed, and the named standby is still to keep its table files.
+func (s *State) Links(backend string) bool {
+	return s.Upgrade != nil && s.Upgrade.Committed && s.Upgrade.Link == backend
+}
+
+// OnlyUpgraded reports whether b, whose agent has reported l, runs with the new version's data before any standby has
+// caught up with the upgraded primary. It has every commit from before the upgrade, so an operator may promote it (S14).
+func (s *State) OnlyUpgraded(b *Backend, l *Local) bool {
+	return s.OldVersion() != nil && b.Status == StatusRecovering && l != nil && l.Server == ServerStandby && l.SystemID == s.SystemID && !l.Marker
 }
 
 // convertsSettings reports whether an upgrade has based its settings on the current shared configuration, and may
@@ -132,6 +147,10 @@ func (e *edit) clearSetAside(name string) {
 		next := *e.Upgrade
 		next.SetAside, e.Upgrade = "", &next
 	}
+	if e.Links(name) {
+		next := *e.Upgrade
+		next.Link, next.LinkMarked, e.Upgrade = "", false, &next
+	}
 }
 
 // commitUpgrade handles KindUpgraded. In this one entry, the converted data and settings become the cluster's, and the
@@ -151,6 +170,9 @@ func (e *edit) commitUpgrade(c Command) error {
 	e.addEvent(Event{Kind: EventUpgraded, Backend: o.Old, Detail: fmt.Sprint(u.Version)})
 	if e.Format >= SixthRelease {
 		u.Old = e.oldVersion(o.Target)
+	}
+	if b := e.Backend(u.Link); b != nil {
+		u.LinkMarked = b.Rebuild || b.Recovery != nil
 	}
 	e.replaceSettings(u.Shared)
 	u.Shared = nil

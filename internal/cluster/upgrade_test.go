@@ -143,3 +143,41 @@ func TestDowngrade(t *testing.T) {
 		t.Errorf("the history has %+v, want a rollback with an unknown loss and its cause", c)
 	}
 }
+
+func TestLinkedStandby(t *testing.T) {
+	accept, lost := Command{Kind: KindAcceptLoss, Backend: "h2", Override: true}, Command{Kind: KindSetStatus, Backend: "h1", Status: StatusDown}
+	commit := func(before ...Command) *upgradeTest {
+		u, begin := newUpgradeTest(t, nil), beginUpgrade(nil)
+		begin.Upgrade.Link = "h2"
+		u.apply(begin)
+		for _, phase := range []Phase{PhaseDrain, PhaseBarrier, PhaseStop, PhaseConvert} {
+			u.apply(Command{Kind: KindAdvance, Phase: phase})
+		}
+		if u.apply(before...); u.Links("h2") {
+			t.Error("h2 links before the commit, want it to wait")
+		}
+		u.apply(upgraded, Command{Kind: KindAdoptPrimary, Backend: "h1", SystemID: 8, Timeline: 1}, Command{Kind: KindRecover, Backend: "h2"})
+		return u
+	}
+	if u := commit(Command{Kind: KindMarkRebuild, Backend: "h2"}); !u.Upgrade.LinkMarked {
+		t.Errorf("got %+v, want the earlier mark for a rebuild recorded", u.Upgrade)
+	}
+	u := commit()
+	if u.apply(Command{Kind: KindRecover, Backend: "h3"}, Command{Kind: KindRecovered, Backend: "h3"}); !u.Links("h2") || u.Links("h3") || u.Upgrade.LinkMarked {
+		t.Errorf("got %+v, want h2 to be linked even after h3 was rebuilt", u.Upgrade)
+	}
+	if u.apply(Command{Kind: KindRecovered, Backend: "h2"}); u.Links("h2") {
+		t.Errorf("got %+v after h2 streams, want no further link", u.Upgrade)
+	}
+
+	u = commit()
+	if u.try(accept) == nil || !u.Backend("h2").Rebuild {
+		t.Errorf("got %+v, want a refusal while the primary is up", u.Backend("h2"))
+	}
+	if u.apply(lost); u.try(Command{Kind: KindAcceptLoss, Backend: "h2"}) == nil {
+		t.Error("the loss is accepted without Override, want an error")
+	}
+	if u.apply(accept); u.Backend("h2").Rebuild || u.Successor != "h2" || u.OldVersion() != nil || u.SystemID != 8 {
+		t.Errorf("got %+v, want h2 as the successor with the new version", u.State)
+	}
+}

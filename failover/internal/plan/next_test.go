@@ -226,6 +226,8 @@ func scriptServer(t *testing.T, d *datadriven.TestData, v *View) {
 		case "command":
 		case "replay":
 			v.Files.Replay = Replay{From: 0x100, To: cluster.LSN(number(t, d, value, 16)), Timeline: 1}
+		case "linked":
+			v.Files.Replay.Linked = true
 		case "replayed":
 			s.Replayed, s.ReplayTimeline = cluster.LSN(number(t, d, value, 16)), s.Timeline
 		case "replay-tl":

@@ -17,7 +17,12 @@ type Replay struct {
 	// To and Timeline are the primary's position at the end of the restore.
 	To       cluster.LSN `json:"to"`
 	Timeline uint32      `json:"timeline"`
+	// Linked is true if the data is no backup, but has kept its table files in a major upgrade (S14).
+	Linked bool `json:"linked,omitempty"`
 }
+
+// NotLinked begins the reason why a standby is rebuilt, although it was to keep its table files in a major upgrade.
+const NotLinked = "its table files cannot be kept"
 
 // Pending reports whether there is WAL to replay.
 func (r Replay) Pending() bool { return r.To != 0 }
@@ -51,11 +56,18 @@ func (w *ReplayWatch) Observe(v *View, busy bool) {
 	}
 	switch w.at = v.Now; {
 	case w.replayed != before.replayed, w.fetched != before.fetched, before.at.IsZero(), s.DelaysReplay, v.Stopped == StoppedByOperator,
-		v.State.Primary == "", v.State.Operation != nil, b == nil || b.Recovery == nil:
+		v.State.UpPrimary() == nil, v.State.Operation != nil, b == nil || b.Recovery == nil:
 		w.stalled = 0
 	case !busy:
 		w.stalled += v.Now.Sub(before.at)
 	}
+}
+
+// linkAccepted reports whether an operator has accepted the loss for a linked standby that has not caught up. Nothing else
+// clears its mark for a rebuild.
+func (v View) linkAccepted() bool {
+	b := v.State.Backend(v.Backend)
+	return v.Files.Replay.Linked && b != nil && !b.Rebuild && b.Recovery == nil
 }
 
 // replayTarget returns the position that ends the replay. A failover may have discarded the recorded one.
@@ -95,12 +107,14 @@ func (v View) askLeader(s Step) Step {
 	case b == nil || b.Status == cluster.StatusDetached || v.State.Primary == v.Backend || s.Action == ActionCleanUp || s.Action == ActionStopHard:
 	case b.Recovery == nil && s.Action == ActionRebuild && v.HasCommand:
 		return ask(s.Why)
-	case b.Recovery == nil && replay.Pending() && v.Managed:
+	case b.Recovery == nil && replay.Pending() && v.Managed && !v.linkAccepted():
 		return ask("the server was restored and has not caught up")
 	case b.Recovery == nil || b.Recovery.FromPrimary:
 	case v.Unusable.Recovery == b.Recovery.ID:
 		return ask(v.Unusable.Why)
 	case !replay.Pending() || v.Files.Rebuilt != b.Recovery.ID:
+	case replay.Linked && (s.Action == ActionRebuild || v.Replay.stalled >= v.replayStallTimeout()):
+		return ask(fmt.Sprintf("%s: the linked server does not replay beyond %v; see its log", NotLinked, v.replayPosition()))
 	case s.Action == ActionRebuild:
 		return ask("the restored server cannot catch up: " + s.Why)
 	case v.Replay.stalled >= v.replayStallTimeout():
@@ -126,7 +140,7 @@ func (v View) replayPosition() cluster.LSN {
 // reportReplay adds a pending replay to the report l.
 func (v View) reportReplay(l *cluster.Local) {
 	r, b := v.Files.Replay, v.State.Backend(v.Backend)
-	if !r.Pending() {
+	if !r.Pending() || v.linkAccepted() {
 		return
 	}
 	// Whichever request is current, the data is no longer the old one.
@@ -135,7 +149,7 @@ func (v View) reportReplay(l *cluster.Local) {
 		return
 	}
 	at, to := v.replayPosition(), v.replayTarget()
-	l.Task, l.Progress, l.Detail = cluster.TaskReplay, 1, fmt.Sprintf("the restored backup has reached %v of %v", at, to)
+	l.Task, l.Progress, l.Detail = cluster.TaskReplay, 1, fmt.Sprintf("the replay has reached %v of %v", at, to)
 	if at < to && r.From < to {
 		l.Progress = float64(max(at, r.From)-r.From) / float64(to-r.From)
 	}
