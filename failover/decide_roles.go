@@ -302,8 +302,12 @@ func markStandbysUp(p *pass) {
 			continue
 		}
 		p.setRole(b, cluster.RoleStandby)
-		if l := p.agentReport(b); l != nil && l.Replaying {
-			continue // An operator has canceled the rebuild of a restored server (S9).
+		if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name && l.Replaying {
+			// An operator has canceled the rebuild of a restored server (S9).
+			if b.Status == cluster.StatusUp {
+				p.setStatus(b, cluster.StatusWaiting, "it is marked to be rebuilt")
+			}
+			continue
 		}
 		if !b.Rebuild && !p.state.Restarting(b.Name) && (b.Status == cluster.StatusUp || p.followsPrimary(b, o)) {
 			p.setStatus(b, cluster.StatusUp, "it responds")

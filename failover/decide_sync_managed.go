@@ -176,7 +176,7 @@ func (p *pass) syncStandbysFirst() []*cluster.Backend {
 // mayConfirm reports whether b may be chosen as a synchronous standby. Only a server that a failover could
 // promote qualifies, unless the operator has excluded it.
 func (p *pass) mayConfirm(b *cluster.Backend) bool {
-	if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name && l.NoHotStandby {
+	if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name && (l.NoHotStandby || l.Replaying) {
 		return false
 	}
 	return b.Preference.MayBeSynchronous() && b.Agent != "" && b.Name != p.state.Primary && !b.Rebuild &&

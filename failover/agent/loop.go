@@ -565,6 +565,9 @@ func (l *loop) report() {
 	if r.Trouble == "" {
 		r.Trouble = l.last.errorText(r.Recovery != 0 && (!r.Rebuilt || r.Replaying))
 	}
+	if r.Task == cluster.TaskReplay && r.Server == cluster.ServerStandby && l.last.err != nil {
+		r.Detail += ": " + l.last.err.Error()
+	}
 	if !l.upstreamStable() {
 		r.Detached = false
 	}
@@ -579,6 +582,8 @@ func (l *loop) report() {
 	}
 	if l.task != nil || !l.fresh && l.lastAction != ActionNone {
 		r.Task, r.Trouble, r.progress = l.lastAction.String(), "", cmp.Or(r.progress, l.lastProgress)
+		// To Next, a rewind that is still running looks like an interrupted one.
+		r.WantsRebuild = ""
 		if mayStopServer(l.lastAction) {
 			// The step may stop the server, and the last inspection may predate it. So do not report a
 			// completed restart, and report a server that is down as busy.

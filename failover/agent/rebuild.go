@@ -107,8 +107,8 @@ func (a *Agent) usesCommand(t *task) bool {
 		return false
 	}
 	// The leader of an earlier release would end the rebuild before the replay.
-	if t.state.Format < cluster.SixthRelease || t.step.Recovery == 0 {
-		a.log.Warn("using pg_basebackup instead of agent.rebuild_command, which needs pgproxy 1.2.0 on all members and no switchover in progress")
+	if t.state.Format < cluster.SixthRelease {
+		a.log.Warn("using pg_basebackup instead of agent.rebuild_command, which needs pgproxy 1.2.0 on all members")
 		return false
 	}
 	return true

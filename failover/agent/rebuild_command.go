@@ -13,6 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/run"
@@ -65,6 +66,9 @@ func (r *restorer) checkPossible(p rebuildPlan) error {
 			return unusable("agent.rebuild_command is not used during the problem %s", problem.Kind)
 		}
 	}
+	if a.local.Load().Streamed != 0 && plan.CommitsNeed(a.deps.State(), a.deps.Backend) {
+		return unusable("commits would wait for the whole replay after agent.rebuild_command, because they need this standby")
+	}
 	if f, _ := a.upgrade.files(); f.Switched != 0 && !disk.Exists(filepath.Join(p.data, "PG_VERSION")) {
 		return unusable("agent.rebuild_command is not used directly after a major upgrade")
 	}
@@ -75,7 +79,7 @@ func (r *restorer) checkPossible(p rebuildPlan) error {
 	own := a.files.configurationCopy()
 	files := []string{cmp.Or(a.server.ConfigFile(), filepath.Join(own, "postgresql.conf")), autoconf.Path(own)}
 	settings, err := pgconf.Read(slices.DeleteFunc(files, func(path string) bool { return !disk.Exists(path) })...)
-	if err == nil && settings["restore_command"] == "" {
+	if err == nil && settings["restore_command"] == "" && !a.restoreCommand.Active() {
 		return unusable(noRestoreCommandText)
 	}
 	return nil

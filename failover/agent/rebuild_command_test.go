@@ -61,7 +61,7 @@ func (b *backedUp) tool(stanza, dataDir string) string {
 	return fmt.Sprintf("pgbackrest --config=%s/pgbackrest.conf --stanza=%s --pg1-path=%s", b.dir, stanza, dataDir)
 }
 
-// restore returns the command of the manual, but leaves pgBackRest's default of recovery.signal.
+// restore returns a rebuild command. Unlike the manual's, it leaves pgBackRest's default of recovery.signal.
 func (b *backedUp) restore(stanza string) string {
 	return b.tool(stanza, "$PGDATA") + " --delta restore"
 }
@@ -188,6 +188,22 @@ func TestRebuildCommandLayouts(t *testing.T) {
 		}
 	}
 
+	// A delta restore by hand needs no start by hand.
+	b.do(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"})
+	b.shell(fmt.Sprintf(`PGDATA=%s; %s/pg_ctl -D $PGDATA stop; %s --delta --type=standby --link-map=pg_wal=%s restore; cp -r %s/agent/configuration/. $PGDATA`,
+		b.h2.cfg.DataDirectory, b.h2.cfg.BinDirectory, b.tool("main", "$PGDATA"), wal, b.h2.dir))
+	b.h2.wait("stopped", func(l *cluster.Local) bool { return l.Server == cluster.ServerStopped })
+	b.do(cluster.Command{Kind: cluster.KindAttach, Backend: "h2"})
+	b.h2.waitStreaming("h1")
+
+	// The backup's group access applies to the linked directory too.
+	b.setCommand(b.restore("main") + "; chmod -R g+rX $PGDATA")
+	b.request(false)
+	b.finishWithoutCopy()
+	if info, err := os.Stat(filepath.Join(wal, "archive_status")); err != nil || info.Mode().Perm() != 0o750 {
+		t.Errorf("archive_status is %+v (%v), want the mode 0750", info, err)
+	}
+
 	b.setCommand("true")
 	b.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2", FromPrimary: true})
 	if b.finish(); len(b.runs()) != 0 || b.baseBackups() != 1 {
@@ -236,6 +252,49 @@ func TestRebuildCommandInterrupted(t *testing.T) {
 	if emptied := disk.Exists(filepath.Join(b.dir, "emptied")); emptied || len(b.runs()) != 3 {
 		t.Errorf("the command ran %d times, and found an empty directory again = %t; want 3 and false", len(b.runs()), emptied)
 	}
+}
+
+// TestRebuildCommandAfterSwitchover checks that the restored server has its restore_command, although a switchover has
+// emptied that of the old one.
+func TestRebuildCommandAfterSwitchover(t *testing.T) {
+	b := newBackedUp(t, 2)
+	b.hosts["h3"].waitStreaming("h1")
+	b.backUp(b.h1.server, "main", "backup")
+	b.setCommand(b.restore("main") + "; until [ -e proceed ]; do sleep 0.1; done")
+	b.request(false)
+	b.h2.wait("restoring", func(l *cluster.Local) bool { return l.Task == cluster.TaskRestore })
+	stopped := b.stopFor("h3")
+	b.hosts["h3"].wait("caught up", func(l *cluster.Local) bool { return l.End >= stopped.End })
+	b.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h3"})
+	b.adopt("h3")
+	b.write("proceed", "", t)
+	b.finishWithoutCopy()
+	if log := b.h2.server.LogTail(1000); !strings.Contains(log[strings.LastIndex(log, "starting PostgreSQL")+1:], "restored log file") {
+		t.Errorf("the restored server has not read the archive:\n%s", log)
+	}
+}
+
+// TestRebuildCommandLeavesRewind checks that an agent with a command asks for no rebuild while it rewinds its server.
+func TestRebuildCommandLeavesRewind(t *testing.T) {
+	pgtest.Long(t)
+	w := newWorld(t, pgtest.Options{Standbys: 1}, "h2")
+	h1, proceed := w.hosts["h1"], filepath.Join(t.TempDir(), "proceed")
+	w.hosts["h2"].waitStreaming("h1")
+	if err := h1.server.Kill(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	w.failover("h2")
+	h1.cfg.RebuildCommand = []string{"/bin/false"}
+	h1.replaceProgram(t, "pg_rewind", `case "$*" in *--dry-run*) ;; *) until [ -e `+proceed+" ]; do sleep 0.1; done ;; esac\nexec "+
+		filepath.Join(h1.cfg.BinDirectory, "pg_rewind")+` "$@"`+"\n")
+	h1.run()
+	if l := h1.wait("rewinding", func(l *cluster.Local) bool { return l.Marker }); l.WantsRebuild != "" {
+		t.Errorf("the agent asks for a rebuild because %q, want no request", l.WantsRebuild)
+	}
+	if err := disk.Mark(proceed); err != nil {
+		t.Fatal(err)
+	}
+	h1.waitStreaming("h2")
 }
 
 // TestRebuildCommandUnusable checks that pg_basebackup replaces each result that cannot become a standby.

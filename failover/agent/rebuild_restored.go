@@ -118,7 +118,12 @@ func (a *Agent) prepareRestored(p rebuildPlan, s *swap, source *cluster.Backend)
 	case isLink(wal) && disk.Resolve(wal) != p.wal:
 		return unusable("agent.rebuild_command has restored pg_wal as a symbolic link, but must restore a directory")
 	case !isLink(wal) && p.wal != "":
-		if err := moveFiles(wal, p.wal+s.suffix()); err != nil {
+		// Keep the backup's group access, as prepareBackup does.
+		global, err := os.Stat(filepath.Join(dir, "global"))
+		if err == nil {
+			err = moveFiles(wal, p.wal+s.suffix(), global.Mode().Perm())
+		}
+		if err != nil {
 			return fmt.Errorf("move the restored WAL: %w", err)
 		}
 	}
@@ -139,8 +144,8 @@ func (a *Agent) prepareRestored(p rebuildPlan, s *swap, source *cluster.Backend)
 }
 
 // moveFiles replaces the contents of the directory to with those of from, which may be on another file system, and
-// removes from.
-func moveFiles(from, to string) error {
+// removes from. The directories get the given mode.
+func moveFiles(from, to string, mode fs.FileMode) error {
 	if err := emptyDir(to); err != nil {
 		return err
 	}
@@ -149,10 +154,10 @@ func moveFiles(from, to string) error {
 		switch {
 		case err != nil:
 			return err
-		case e.IsDir():
-			return os.MkdirAll(target, 0o700)
+		case !e.IsDir():
+			return disk.Copy(path, target)
 		}
-		return disk.Copy(path, target)
+		return errors.Join(os.MkdirAll(target, mode), os.Chmod(target, mode))
 	})
 	if err != nil {
 		return err

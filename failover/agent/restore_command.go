@@ -36,6 +36,12 @@ var noRestoreCommand = autoconf.Set("restore_command", "")
 // startWithArchive starts the server as a standby. If that fails, it empties restore_command and removes the
 // history files of newer timelines. If that changed anything, it tries once more.
 func (a *Agent) startWithArchive(ctx context.Context) error {
+	// A restored backup needs the archive, even if the setting was emptied for the server that it replaces.
+	if disk.Exists(a.files.path(replayRecord)) {
+		if err := a.restoreCommand.UndoStopped(a.server.DataDir()); err != nil {
+			return err
+		}
+	}
 	err := a.start(ctx)
 	if err == nil || ctx.Err() != nil {
 		return err

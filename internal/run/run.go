@@ -31,10 +31,10 @@ const (
 
 // Command describes one run of a program.
 type Command struct {
-	Args    []string // the program and its arguments
-	Dir     string   // working directory, or "" for that of pgproxy
-	Env     []string // environment, or nil for that of pgproxy
-	Input   []byte   // standard input
+	Args    []string      // the program and its arguments
+	Dir     string        // working directory, or "" for that of pgproxy
+	Env     []string      // environment, or nil for that of pgproxy
+	Input   []byte        // standard input
 	Timeout time.Duration // 0 for no limit
 	Keep    Privileges
 

@@ -39,7 +39,7 @@ func (s Situation) couldServe() bool {
 		return true
 	case l.Disk != nil: // DRBD blocks the owner's writes until the takeover, and the other host runs no server
 		return !slices.Contains([]string{"Diskless", "Failed", "Inconsistent"}, l.Disk.State)
-	case l.Storage != "" || l.WriteHangs >= cluster.OutageAfter || l.Marker || l.NoHotStandby:
+	case l.Storage != "" || l.WriteHangs >= cluster.OutageAfter || l.Marker || l.Replaying || l.NoHotStandby:
 		return false
 	case l.Server == cluster.ServerStopped: // the agent restarts a primary that has crashed, or that it has stopped itself
 		return s.hasPrimary() && l.Trouble == "" && (!l.Clean || l.Fenced || s.State.Operation != nil)

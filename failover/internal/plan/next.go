@@ -360,7 +360,7 @@ func nextAsPrimary(v View, b *cluster.Backend) Step {
 	}
 	switch v.Server.State {
 	case cluster.ServerPrimary:
-		if v.Files.Marker || v.Files.Left || v.Files.Fenced {
+		if v.Files.Marker || v.Files.Left || v.Files.Fenced || v.Files.Replay.Pending() {
 			return Step{Action: ActionCleanUp, Why: "the server is the primary"}
 		}
 		return wait("the server is the primary")

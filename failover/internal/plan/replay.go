@@ -70,6 +70,24 @@ func (v View) linkAccepted() bool {
 	return v.Files.Replay.Linked && b != nil && !b.Rebuild && b.Recovery == nil
 }
 
+// CommitsNeed reports whether commits wait while the given standby does not stream, because pgproxy cannot relax
+// synchronous_standby_names and too few other standbys are up.
+func CommitsNeed(s *cluster.State, standby string) bool {
+	missing := s.Sync.Num
+	if g := s.Guarantee; g != nil {
+		if !g.Rule.Strict || !s.StrictSuspended.IsZero() {
+			return false
+		}
+		missing = g.Rule.Standbys
+	}
+	for _, b := range s.Backends {
+		if b.Name != standby && b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby && b.Preference.MayBeSynchronous() {
+			missing--
+		}
+	}
+	return missing > 0
+}
+
 // replayTarget returns the position that ends the replay. A failover may have discarded the recorded one.
 func (v View) replayTarget() cluster.LSN {
 	r := v.Files.Replay
@@ -96,7 +114,7 @@ func (v View) replayedBeyondFork() bool {
 // A restored server is kept from clients and failovers only by that record, and the record makes a fallback to
 // pg_basebackup an event.
 func (v View) askLeader(s Step) Step {
-	if v.State == nil || v.State.Format < cluster.SixthRelease || v.State.Primary == "" || v.State.Operation != nil {
+	if v.State == nil || v.State.Format < cluster.SixthRelease || (v.State.Primary == "" || v.State.Operation != nil) && s.Action != ActionRebuild {
 		return s
 	}
 	ask := func(why string) Step {
