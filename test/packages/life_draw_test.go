@@ -30,8 +30,9 @@ var serverDecks = []deck{
 	{"cp", "pgbackrest", "no-archive"},
 	{"tls-with-settings", "tls-apart", "no-tls"}, // the place of the certificate
 	{"locale-c", "locale-german", "locale-icu"},
-	{"to-17", "to-18"},             // the version after the major upgrade
-	sometimes("archive-shared", 6), // with config set, and otherwise in the files
+	{"to-17", "to-18"},              // the version after the major upgrade
+	sometimes("archive-shared", 6),  // with config set, and otherwise in the files
+	sometimes("rebuild-command", 8), // only with pgbackrest
 	sometimes("mount-point", 3),
 	sometimes("linked-wal", 6),
 	sometimes("tablespace", 6),
@@ -59,6 +60,12 @@ func (d draw) has(value string) bool { return slices.Contains(d, value) }
 func (d draw) String() string {
 	return strings.Join(slices.DeleteFunc(slices.Clone(d), func(v string) bool { return strings.HasPrefix(v, absent) }), ",")
 }
+
+// hasRebuildCommand reports whether the hosts have agent.rebuild_command.
+func (d draw) hasRebuildCommand() bool { return d.has("pgbackrest") && d.has("rebuild-command") }
+
+// restoresStandbys reports whether a rebuild uses that command.
+func (d draw) restoresStandbys() bool { return d.hasRebuildCommand() && !d.has("tablespace") }
 
 func (d draw) steps() (steps []lifeStep) {
 	for _, value := range d {
@@ -89,7 +96,7 @@ func drawSet(seed uint64) []draw {
 		set := dealSet(random)
 		if !slices.ContainsFunc(upgraded, func(value string) bool {
 			return !slices.ContainsFunc(set, func(d draw) bool { return d.has(value) && d.upgradable() })
-		}) {
+		}) && slices.ContainsFunc(set, func(d draw) bool { return d.restoresStandbys() && d.has("recover") }) {
 			return set
 		}
 	}

@@ -64,6 +64,21 @@ func (l *life) initAndJoin() {
 		l.want.effects = []string{"archive_hole"} // The restart promotes a standby of a primary that did not archive.
 	}
 	l.takeBackup()
+	if l.hasRebuildCommand() {
+		l.setRebuildCommand()
+	}
+}
+
+// setRebuildCommand follows the manual's recipe for pgBackRest.
+func (l *life) setRebuildCommand() {
+	p := readProcedure(l.t, "backup-tools.md", "Rebuild from a backup")
+	l.sh("h1", p.step(1))
+	l.want.settings["restore_command"] = "pgbackrest --stanza=main archive-get %f %p"
+	for _, name := range l.names() {
+		l.hosts[name].runWithInput("  "+p.step(2), "sed -i '/^agent:$/r /dev/stdin' /etc/pgproxy/pgproxy.yaml")
+		l.sh(name, "grep rebuild_command /etc/pgproxy/pgproxy.yaml; systemctl restart pgproxy")
+		l.onEach("has a clean status", l.checkStatus)
+	}
 }
 
 // configSet raises a limit, which needs a restart, and changes keys of pgproxy.
@@ -103,6 +118,14 @@ func (l *life) recover() {
 	l.replacesEach([]string{name}, "stat -c %z $DATA/PG_VERSION", func() {
 		l.command(l.oneOf(l.names()), strings.Replace(command, "h1", name, 1)+" --yes")
 	})
+	if label := l.sh(name, "grep ^LABEL $DATA/backup_label.old"); strings.Contains(label, "pgBackRest") != l.restoresStandbys() {
+		l.t.Fatalf("%s has %q, want a backup of pgBackRest = %t", name, label, l.restoresStandbys())
+	}
+	if l.hasRebuildCommand() {
+		l.onEach("has a clean status", l.checkStatus)
+		p := readProcedure(l.t, "backup-tools.md", "Delta restore by hand")
+		l.sh(name, p.step(1, "h3", name)+p.step(2)+p.step(3, "h3", name))
+	}
 }
 
 // replacesEach checks that a step changes the output of a command on each of the named hosts.
