@@ -133,10 +133,11 @@ include test/parts.mk
 
 # VERSIONS='/opt/pg17/bin /opt/pg18/bin' overrides the list. It needs root.
 # scripts/postgres-version.sh 18 bin/postgresql-18 unpacks another version without installing it.
+# The distribution's pgBackRest does not know the newest PostgreSQL, so only the part "agent" runs TestRebuildCommand*.
 VERSIONS ?= $(patsubst %/initdb,%,$(wildcard /usr/lib/postgresql/*/bin/initdb /usr/pgsql-*/bin/initdb $(CURDIR)/bin/postgresql-*/bin/initdb))
 test-versions: build ## run the failover tests on each PostgreSQL version on this machine
 	@for dir in $(VERSIONS); do \
-		$$dir/postgres --version && PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) ./failover/agent ./failover/agent/internal/synchronous && \
+		$$dir/postgres --version && PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -skip ^TestRebuildCommand ./failover/agent ./failover/agent/internal/synchronous && \
 			PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -run TestThreeHosts ./test/failover && \
 			PGPROXY_POSTGRES=$$dir $(GOTEST) -run TestTransactionTimeout ./test/routing || exit 1; \
 	done
