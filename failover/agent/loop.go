@@ -44,6 +44,7 @@ type loop struct {
 	walRemovedOn       string
 	restoreDisabledFor uint64 // ID of the last switchover for which restore_command was disabled
 	crashedAt          time.Time
+	attachedAt         time.Time // when the loop learned that the backend was no longer detached
 	housekeepingAt     time.Time
 	housekeepingRuns   bool
 	housekeepingErr    string
@@ -257,6 +258,7 @@ func (l *loop) trackChanges(s inspection) {
 			v.DownSince = s.began
 			switch {
 			case v.Stopped == StoppedBeforeAgent || l.mayHaveStopped || l.task != nil || s.State != cluster.ServerStopped:
+			case s.Clean && l.last.began.Before(l.attachedAt): // The shutdown may have preceded the attach.
 			case s.Clean:
 				l.setStopped(StoppedByOperator)
 			default:
@@ -299,10 +301,12 @@ func (l *loop) applyState(now *cluster.State) {
 		b := s.Backend(v.Backend)
 		return b != nil && b.Status == cluster.StatusDetached
 	}
-	if isDetached(was) && !isDetached(now) && v.Stopped == StoppedByOperator {
+	if isDetached(was) && !isDetached(now) {
 		// An operator has attached the backend again. Forget the manual shutdown, so that the agent may start
 		// the server.
-		l.setStopped(StoppedUnknown)
+		if l.attachedAt = time.Now(); v.Stopped == StoppedByOperator {
+			l.setStopped(StoppedUnknown)
+		}
 	}
 	if primaryOf(was) != primaryOf(now) {
 		// The primary has changed, so start over with timing how long the standby has not streamed.

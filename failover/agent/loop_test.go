@@ -329,6 +329,24 @@ func TestAttachedAgain(t *testing.T) {
 	}
 }
 
+// TestAttachedBeforeStopIsSeen attaches a backend before an inspection has shown that its server was stopped, as a script does.
+func TestAttachedBeforeStopIsSeen(t *testing.T) {
+	l := newLoop(idleAgent(t))
+	inspect := func(s Server) { l.applyInspection(inspection{began: time.Now(), Server: s}) }
+	running, stopped := Server{State: cluster.ServerStandby}, Server{State: cluster.ServerStopped, Clean: true}
+	inspect(running)
+	for _, status := range []cluster.Status{cluster.StatusDetached, cluster.StatusWaiting} {
+		l.applyState(&cluster.State{Backends: []cluster.Backend{{Name: "h2", Status: status}}})
+	}
+	if inspect(stopped); l.view.Stopped != StoppedUnknown {
+		t.Errorf("stopped before the attach: %d, want %d", l.view.Stopped, StoppedUnknown)
+	}
+	inspect(running)
+	if inspect(stopped); l.view.Stopped != StoppedByOperator {
+		t.Errorf("stopped after the attach: %d, want %d", l.view.Stopped, StoppedByOperator)
+	}
+}
+
 // TestPromotionUnconfirmed checks that a promotion that lacks confirmation, because the leader has failed, is
 // not reported as failed. Otherwise the next leader would abandon the candidate and have it rebuilt.
 func TestPromotionUnconfirmed(t *testing.T) {
