@@ -94,6 +94,9 @@ func TestMajorSharedSettings(t *testing.T) {
 	h1.run("pgproxy config set postgresql.ssl_crl_dir=/etc/postgresql/15/main")
 	s.refuseFinish(h2, "the shared postgresql.ssl_crl_dir needs /etc/postgresql/15/main")
 	h1.run("pgproxy config unset postgresql.ssl_crl_dir")
+	h1.sql("postgres", "ALTER ROLE app IN DATABASE app SET dynamic_library_path = '$libdir:/var/lib/postgresql/15/main/lib'")
+	s.refuseFinish(h1, "the setting dynamic_library_path of the role app in the database app needs /var/lib/postgresql/15/main")
+	h1.sql("postgres", "ALTER ROLE app IN DATABASE app RESET dynamic_library_path")
 	s.finish()
 	s.checkAndFailOver()
 }

@@ -350,7 +350,7 @@ func (c *FinishUpgrade) Run(ctx context.Context) error {
 	}
 	dirs := append(h.plan.Leftovers(h.cfg.Agent.Paths()), pgupgrade.Directory(h.cfg.DataDir))
 	archiving, err := c.archiveSteps(h)
-	if err = errors.Join(err, h.checkUnused(dirs)); err != nil {
+	if err = errors.Join(err, h.checkUnused(ctx, dirs)); err != nil {
 		return err
 	}
 	p, plan := h.plan, Plan{Heading: fmt.Sprintf("pgproxy will give up the upgrade of %s to PostgreSQL %d.", h.cfg.Name, h.plan.To), Steps: archiving}

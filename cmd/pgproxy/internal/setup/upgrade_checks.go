@@ -54,8 +54,25 @@ func (c *FinishUpgrade) archiveSteps(h upgradeHost) ([]Step, error) {
 	}}, nil
 }
 
+// storedSettingsQuery returns the settings of databases and roles.
+const storedSettingsQuery = `SELECT json_object_agg(
+		concat(split_part(entry, '=', 1), ' of the role ' || rolname, ' in the database ' || datname), substr(entry, strpos(entry, '=') + 1))
+	FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) entry`
+
+// storedSettings returns the result of storedSettingsQuery on the host's server.
+func (h upgradeHost) storedSettings(ctx context.Context) (settings map[string]string, err error) {
+	s, err := ConfiguredServer(ctx, h.cfg)
+	if err == nil {
+		err = s.Query(ctx, "postgres", storedSettingsQuery, &settings)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the settings of databases and roles: %w", err)
+	}
+	return settings, nil
+}
+
 // checkUnused returns an error if a setting of PostgreSQL or pgproxy names something in one of the directories.
-func (h upgradeHost) checkUnused(dirs []string) error {
+func (h upgradeHost) checkUnused(ctx context.Context, dirs []string) error {
 	// pgproxy.yaml counts as it will be after writePaths.
 	text, server := readText(ConfigFile), h.cfg.Agent.Paths()
 	if h.plan.Switched && server == h.plan.New {
@@ -69,6 +86,10 @@ func (h upgradeHost) checkUnused(dirs []string) error {
 	if err != nil {
 		return err
 	}
+	stored, err := h.storedSettings(ctx)
+	if err != nil {
+		return err
+	}
 	// The running agent keeps its keys until a restart, except for the paths of the server.
 	keys := configs.Texts(f.Config)
 	for key, value := range configs.Texts(h.cfg) {
@@ -79,7 +100,9 @@ func (h upgradeHost) checkUnused(dirs []string) error {
 	var users []string
 	err = h.owner.As(func() error {
 		settings, err := serverSettings(server)
-		for source, values := range map[string]map[string]string{"the server's ": settings, "the shared ": shared, filepath.Base(ConfigFile) + "'s ": keys} {
+		for source, values := range map[string]map[string]string{
+			"the server's ": settings, "the setting ": stored, "the shared ": shared, filepath.Base(ConfigFile) + "'s ": keys,
+		} {
 			for _, name := range slices.Sorted(maps.Keys(values)) {
 				if dir := namedDirectory(values[name], server.Data, dirs); dir != "" {
 					users = append(users, fmt.Sprintf("%s%s needs %s", source, name, dir))
