@@ -14,14 +14,25 @@ var ownPrograms = []string{"postgres", "postmaster", "pgproxy"}
 // maxNamed limits the number of processes that processesUsing names.
 const maxNamed = 10
 
-// processesUsing lists the processes that keep mount busy, or returns "" if there are none. It leaves out the
-// programs in except and their descendants. It reads only /proc, and so never accesses the mounted file system.
+// mountsBelow names the file systems in the text of /proc/mounts that are mounted within mount.
+func mountsBelow(table, mount string) (names []string) {
+	for line := range strings.Lines(table) {
+		if fields := strings.Fields(line); len(fields) > 1 && strings.HasPrefix(unescape(fields[1]), mount+"/") && len(names) < maxNamed {
+			names = append(names, "the mount "+unescape(fields[1]))
+		}
+	}
+	return names
+}
+
+// processesUsing lists the processes and file systems that keep mount busy, or returns "" if there are none. It leaves
+// out the programs in except and their descendants. It reads only /proc, and so never accesses the mounted file system.
 func processesUsing(mount string, except []string) string {
 	inMount := func(link string) bool {
 		target, err := os.Readlink(link)
 		return err == nil && (target == mount || strings.HasPrefix(target, mount+"/"))
 	}
-	var names []string
+	table, _ := os.ReadFile("/proc/self/mounts")
+	names := mountsBelow(string(table), mount)
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, dir := range dirs {
 		pid := filepath.Base(dir)
@@ -29,7 +40,8 @@ func processesUsing(mount string, except []string) string {
 			continue
 		}
 		links, _ := filepath.Glob(dir + "/fd/*")
-		if !slices.ContainsFunc(append(links, dir+"/cwd", dir+"/exe"), inMount) {
+		mapped, _ := os.ReadFile(dir + "/maps") // Each line ends with the path of its file.
+		if !slices.ContainsFunc(append(links, dir+"/cwd", dir+"/root", dir+"/exe"), inMount) && !strings.Contains(string(mapped), " "+mount+"/") {
 			continue
 		}
 		if name, _ := nameAndParent(pid); name != "" && len(names) < maxNamed {
