@@ -22,6 +22,8 @@ const (
 	DefaultMaxPause = 2 * time.Minute
 	// stopAndStart is the part of the pause that a rehearsal does not measure.
 	stopAndStart = 2 * time.Second
+	// slowCopy is the amount of data above which the plan proposes to link a standby: ten minutes at 1 Gbit/s.
+	slowCopy = 10 * 60 * 1e9 / 8
 )
 
 // UpgradeOptions is the body of the upgrade command.
@@ -30,6 +32,8 @@ type UpgradeOptions struct {
 	MaxPause      float64 `json:"max_pause_seconds,omitempty"`
 	SuspendStrict bool    `json:"suspend_strict,omitempty"`
 	LoseSlots     bool    `json:"lose_slots,omitempty"`
+	// LinkStandby lets the first standby keep its table files. It then no longer has the old version.
+	LinkStandby bool `json:"link_standby,omitempty"`
 	// Rehearsal is UpgradePlan.Rehearsal. If it is empty or has expired, the hosts rehearse the upgrade again.
 	Rehearsal string `json:"rehearsal,omitempty"`
 }
@@ -49,6 +53,8 @@ type UpgradePlan struct {
 	CopyBytes uint64   `json:"copy_bytes,omitempty"`
 	Pause     float64  `json:"pause_seconds"`
 	Notes     []string `json:"notes"`
+	// LinkStandby is true if the first standby is linked instead of rebuilt.
+	LinkStandby bool `json:"link_standby,omitempty"`
 	// Remaining is the work that the upgrade leaves to the operator, such as indexes to rebuild.
 	Remaining []string `json:"remaining,omitempty"`
 }
@@ -121,9 +127,12 @@ func (s *Server) upgrade(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
+	u := &cluster.Upgrade{Version: plan.To, MaxPause: run.options.maxPause(), Shared: run.shared}
+	if plan.LinkStandby {
+		u.Link = plan.Standbys[0]
+	}
 	begun, _, err := s.propose(ctx, r, cluster.Command{
-		Kind: cluster.KindBegin, Operation: cluster.MajorUpgrade, Backend: plan.Primary, Target: plan.Standbys[0],
-		Upgrade: &cluster.Upgrade{Version: plan.To, MaxPause: run.options.maxPause(), Shared: run.shared},
+		Kind: cluster.KindBegin, Operation: cluster.MajorUpgrade, Backend: plan.Primary, Target: plan.Standbys[0], Upgrade: u,
 	})
 	if err != nil {
 		return err
@@ -190,10 +199,10 @@ func (run *upgradeRun) sayTasks(ctx context.Context, state *cluster.State) error
 		text := ""
 		switch l := agentReport(reports, b.Agent, b.Name); {
 		case l == nil:
-		case l.Task == "convert":
+		case l.Task == "convert", l.Task == cluster.TaskLink:
 			text = l.Detail
-		case l.Task == "rebuild":
-			text = fmt.Sprintf("rebuild: %d%%", int(l.Progress*10)*10)
+		case l.Task == "rebuild", l.Task == cluster.TaskReplay:
+			text = fmt.Sprintf("%s: %d%%", l.Task, int(l.Progress*10)*10)
 		}
 		if err := run.say(b.Name, text); err != nil {
 			return err
@@ -243,6 +252,8 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 		return plan, conflict("a rollback needs a standby and a majority without the primary's host; add a host or a witness%s", strings.Replace(pgupgrade.Manual, "; ", ", or ", 1))
 	case state.Format < cluster.FifthRelease:
 		return plan, conflict("an upgrade needs all members to run release 1.1.0 or later; see pgproxy watchdog")
+	case state.Format < cluster.SixthRelease && run.options.LinkStandby:
+		return plan, conflict("--link-standby needs all members to run release 1.2.0 or later; see pgproxy watchdog")
 	case whyBusy(state) != "":
 		return plan, conflict("%s", whyBusy(state))
 	case state.UpPrimary() == nil || state.Paused != nil || state.FailoverOff:
@@ -315,16 +326,28 @@ func (run *upgradeRun) rehearse(ctx context.Context, plan UpgradePlan) (UpgradeP
 		err = conflict("writes would wait about %v, but --max-pause is %v", pause, limit)
 	}
 	plan.From, plan.Pause, plan.Remaining = primary.From, pause.Seconds(), primary.Remaining
-	plan.CopyBytes = primary.Bytes
+	plan.CopyBytes, plan.LinkStandby = primary.Bytes, run.options.LinkStandby
 	plan.Notes = append([]string{
 		"Until a standby is rebuilt, new commits have only one copy, there is no failover, and the primary serves all reads.",
 		fmt.Sprintf("A failure or a pause of more than %v returns to PostgreSQL %d with every commit.", limit, plan.From),
 		fmt.Sprintf("That rollback may promote %s, and may empty unlogged tables.", plan.Standbys[0]),
-	}, primary.Notes...)
+	}, slices.Concat(plan.linkNotes(), primary.Notes)...)
 	if run.shared != nil {
 		plan.Notes = append(plan.Notes, "These shared settings change with the version: "+strings.Join(run.shared.Changed, ", ")+".")
 	}
 	return plan, err
+}
+
+// linkNotes returns the price of UpgradeOptions.LinkStandby, or proposes the option if the copy would be slow.
+func (plan UpgradePlan) linkNotes() []string {
+	switch {
+	case plan.LinkStandby:
+		return []string{fmt.Sprintf("Once %s is linked, it cannot return to PostgreSQL %d. If a check fails before that, it is rebuilt instead.", plan.Standbys[0], plan.From)}
+	case plan.CopyBytes > slowCopy:
+		return []string{fmt.Sprintf("The copy takes about %.0f minutes at 1 Gbit/s. With --link-standby, %s needs none, but gives up its data of PostgreSQL %d.",
+			10*float64(plan.CopyBytes)/slowCopy, plan.Standbys[0], plan.From)}
+	}
+	return nil
 }
 
 // agreeOnSettings sets run.shared, provided that all hosts need the same shared settings and the members can use them.

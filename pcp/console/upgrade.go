@@ -26,7 +26,8 @@ that has a server, and run "sudo pgproxy upgrade prepare VERSION" there.
 The command rehearses the upgrade on a copy of the schema, shows its plan with the expected pause,
 and asks for confirmation. Writes then wait while pg_upgrade runs on the primary, and the standbys
 serve reads. Sessions survive as in a switchover. The standbys are rebuilt afterward. Until one of
-them streams, new commits have only one copy and there is no failover.
+them streams, new commits have only one copy and there is no failover. With --link-standby, the
+first standby keeps its table files and needs no copy, but then cannot return to the old version.
 
 Any failure before the new version is committed returns to the old one with every commit. That also
 holds after Ctrl-C or a lost connection, because the cluster completes the upgrade by itself.
@@ -52,6 +53,7 @@ The old data directories stay until you run "sudo pgproxy upgrade finish" on eac
 	cmd.Flags().DurationVar(&maxPause, "max-pause", pcp.DefaultMaxPause, "roll back if writes have waited this long")
 	cmd.Flags().BoolVar(&o.SuspendStrict, "suspend-strict", false, "with failover.synchronous: strict, allow commits until a standby is rebuilt")
 	cmd.Flags().BoolVar(&o.LoseSlots, "lose-slots", false, "upgrade from a version before 17 although that loses the logical slots")
+	cmd.Flags().BoolVar(&o.LinkStandby, "link-standby", false, "let the first standby keep its table files instead of copying them")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "rehearse, show the plan and change nothing")
 	return c.confirmable(cmd)
 }
@@ -85,13 +87,17 @@ func (c *console) printUpgradePlan(plan pcp.UpgradePlan) error {
 	if c.json() {
 		return c.printJSON(plan, "")
 	}
-	text := fmt.Sprintf("\n  1. Upgrade %s from PostgreSQL %d to %d. Writes wait about %.0f s.\n  2. Rebuild %s from it, which restores failover.\n",
-		printable(plan.Primary), plan.From, plan.To, plan.Pause, printable(plan.Standbys[0]))
+	second, copies := "Rebuild "+printable(plan.Standbys[0])+" from it", "Each standby"
+	if plan.LinkStandby {
+		second, copies = "Link "+printable(plan.Standbys[0])+" to its own table files", "A standby that is rebuilt"
+	}
+	text := fmt.Sprintf("\n  1. Upgrade %s from PostgreSQL %d to %d. Writes wait about %.0f s.\n  2. %s, which restores failover.\n",
+		printable(plan.Primary), plan.From, plan.To, plan.Pause, second)
 	if len(plan.Standbys) > 1 {
 		text += "  3. Rebuild " + printable(strings.Join(plan.Standbys[1:], ", ")) + ".\n"
 	}
 	if text += "\n"; plan.CopyBytes > 0 {
-		text += "Each standby must copy about " + size(plan.CopyBytes) + ".\n"
+		text += copies + " must copy about " + size(plan.CopyBytes) + ".\n"
 	}
 	for _, note := range plan.Notes {
 		text += printable(note) + "\n"

@@ -33,6 +33,7 @@ var serverDecks = []deck{
 	{"to-17", "to-18"},              // the version after the major upgrade
 	sometimes("archive-shared", 6),  // with config set, and otherwise in the files
 	sometimes("rebuild-command", 8), // only with pgbackrest
+	sometimes("link-standby", 6),
 	sometimes("mount-point", 3),
 	sometimes("linked-wal", 6),
 	sometimes("tablespace", 6),
@@ -88,7 +89,7 @@ func parseDraw(text string) (draw, error) {
 }
 
 // upgraded are the values that each set has in a life whose major upgrade is not refused.
-var upgraded = []string{"debian", "pgdg", "red-hat", "own-build", "cp", "pgbackrest", "linked-wal", "tablespace", "rollback", "to-17", "to-18"}
+var upgraded = []string{"debian", "pgdg", "red-hat", "own-build", "cp", "pgbackrest", "linked-wal", "tablespace", "rollback", "to-17", "to-18", "link-standby"}
 
 // drawSet returns the lives of a seed. Together they have every value.
 func drawSet(seed uint64) []draw {

@@ -48,6 +48,9 @@ func (l *life) prepareUpgrade() string {
 			return ""
 		}
 	}
+	if l.has("link-standby") {
+		return l.upgradeCommand(p.step(2)) + " --link-standby"
+	}
 	return l.upgradeCommand(p.step(2))
 }
 
@@ -86,6 +89,9 @@ func (l *life) majorUpgrade() {
 		return
 	}
 	out, _ := l.command(l.oneOf(l.names()), upgrade)
+	if strings.Contains(out, notLinked) {
+		l.t.Fatalf("the standby was rebuilt, want it linked:\n%s", out)
+	}
 	l.layout = l.nextLayout()
 	if l.has("pgbackrest") { // The manual says to change pg1-path only when the old version's WAL is archived.
 		l.until("status names the command that waits for pg1-path", func() error { return l.succeeds(l.primary, "pgproxy status | grep before-archiving") })
