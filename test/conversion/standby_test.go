@@ -89,7 +89,7 @@ func (h *host) stockRows() string {
 	return h.sql("stock", "SET enable_indexscan = off; SET enable_bitmapscan = off; "+rows+"RESET enable_indexscan; SET enable_seqscan = off; "+rows)
 }
 
-// TestLinkStandby links a standby after the new primary has taken writes and checkpoints, and promotes it.
+// TestLinkStandby links a standby after the new primary has taken writes and checkpoints, promotes it, and rewinds the primary.
 func TestLinkStandby(t *testing.T) {
 	for _, c := range []struct {
 		from, to, wideRows int // Each row of wide fills a page, so 135,000 need a second segment.
@@ -137,6 +137,7 @@ func TestLinkStandby(t *testing.T) {
 			s.start(s.New)
 			s.awaitReplay(h)
 			h.equal("the standby's rows", s.stockRows(), h.stockRows())
+			h.sql("stock", "SELECT pg_create_physical_replication_slot('own', true)") // as the agent does, for a rewind
 			h.sql("stock", changeStock+"; SET synchronous_commit = on; DELETE FROM items WHERE n > 9000; VACUUM")
 			s.awaitReplay(h)
 			s.sql("postgres", "SELECT pg_promote()")
@@ -144,6 +145,15 @@ func TestLinkStandby(t *testing.T) {
 			h.equal("the other data", s.sql("stock", `INSERT INTO carts (v) VALUES ('two'); SELECT v FROM carts; SELECT count(*) FROM pg_replication_slots;
 				SELECT nextval('far_n_seq') > max(n) FROM far`)+s.sql("far", "TABLE t"), "two\n0\ntfar")
 			s.run(s.New.Bin+"/pg_amcheck", "--install-missing", "--heapallindexed", "stock")
+			if c.wideRows > 1 { // pg_rewind needs the checksums.
+				h.sql("stock", changeStock)
+				h.run(h.New.Bin+"/pg_ctl", "stop", "-D", h.New.Data)
+				h.run(h.New.Bin+"/pg_rewind", "-NR", "-D", h.New.Data, "--source-server=dbname=postgres host="+s.root)
+				h.run("sh", "-c", `echo "unix_socket_directories = '$PWD'" >>new/postgresql.conf; echo "primary_slot_name = ''" >>new/postgresql.conf`)
+				h.start(h.New)
+				h.awaitReplay(s)
+				h.equal("the rewound primary's rows", h.stockRows(), s.stockRows())
+			}
 		})
 	}
 }
