@@ -43,9 +43,10 @@ func downgradeCommand(state *cluster.State, reports cluster.Reports, present []s
 	case upgraded == node && !hostOff:
 		return cluster.Command{Kind: cluster.KindAcceptLoss, Backend: node, Override: true}, nil
 	case upgraded != "" && !slices.Contains(c.Due, upgraded):
-		return c, conflict("%s has every commit from before the upgrade, but only with the new version; promote it, and omit --host-is-off", upgraded)
+		return c, conflict("%s has every commit from before the upgrade, but only with the new version; promote it and omit --host-is-off, "+
+			"or give it up with pgproxy detach %[1]s", upgraded)
 	case !slices.Contains(c.Due, node):
-		return c, conflict("%s has no data of the old version that could be promoted, or it is detached or does not report", node)
+		return c, conflict("%s has no data of the old version that could be promoted and does not run with the new one, or it is detached or does not report", node)
 	case node != old.Standby && slices.Contains(c.Due, old.Standby):
 		return c, conflict("%s may lack commits from before the upgrade; promote %s, which has them all", node, old.Standby)
 	case node != old.Standby && first != nil && first.Status != cluster.StatusDetached:

@@ -32,7 +32,7 @@ func TestDowngradeCommand(t *testing.T) {
 		}
 	}
 
-	state.SystemID, state.Backends[1].Status = 8, cluster.StatusRecovering
+	state.SystemID, state.Backends[1].Rebuild = 8, true
 	*reports["h2"].Local = cluster.Local{Backend: "h2", Server: cluster.ServerStandby, SystemID: 8}
 	present := []string{"h2", "h3"}
 	if c, err := downgradeCommand(state, reports, present, "h2", false); c.Kind != cluster.KindAcceptLoss || !c.Override || err != nil {

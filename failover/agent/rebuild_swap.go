@@ -39,6 +39,8 @@ type swap struct {
 	Command bool `json:"command,omitempty"`
 	// LinkedFrom is the old major version's data directory if the new directories share its table files (S14), or "".
 	LinkedFrom string `json:"linked_from,omitempty"`
+	// OldControl is the control file in LinkedFrom at the time of its check.
+	OldControl []byte `json:"old_control,omitempty"`
 	// Replay is what the new directories have to replay. It is set when they are complete.
 	Replay plan.Replay `json:"replay,omitzero"`
 }
@@ -165,6 +167,9 @@ func (s *swap) checkDirs() error {
 func (a *Agent) moveIntoPlace(s *swap) error {
 	if err := s.checkDirs(); err != nil {
 		return err
+	}
+	if s.oldVersionHasRun() {
+		return errors.Join(unusable(plan.NotLinked+": the old version was started after the check"), a.removeNewDirs(s))
 	}
 	data := s.Dirs[len(s.Dirs)-1]
 	if disk.Exists(data + newSuffix) {

@@ -1,10 +1,12 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -92,6 +94,7 @@ func (k *upgradeKeeper) link(ctx context.Context, t *task, source *cluster.Backe
 	if p.wal != "" {
 		to.Outside["pg_wal"] = p.wal + newSuffix
 	}
+	s.OldControl, _ = os.ReadFile(filepath.Join(s.LinkedFrom, "global", "pg_control")) // Unpack reports an error.
 	checkpoint, err := h.Unpack(ctx, &bundleReader{ctx: ctx, conn: conn}, t.state.SystemID, to)
 	if err == nil {
 		s.Replay, err = replayAfterLink(ctx, conn, a.slotOn(source), checkpoint, t.state.Timeline)
@@ -150,6 +153,15 @@ func (r *bundleReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// oldVersionHasRun reports whether the old version was started since its files were linked, and may have changed them.
+func (s *swap) oldVersionHasRun() bool {
+	if s.LinkedFrom == "" || pgupgrade.Disabled(s.LinkedFrom) {
+		return false
+	}
+	now, err := os.ReadFile(filepath.Join(s.LinkedFrom, "global", "pg_control"))
+	return err != nil || !bytes.Equal(now, s.OldControl)
+}
+
 // giveUpOldVersion keeps the old version from running on the files that it shares with the linked directories of s. It can
 // be repeated.
 func (s *swap) giveUpOldVersion(ctx context.Context) error {
@@ -159,7 +171,7 @@ func (s *swap) giveUpOldVersion(ctx context.Context) error {
 	if err := pgupgrade.Disable(s.LinkedFrom); err != nil {
 		return err
 	}
-	return datadir.KillAll(ctx, s.LinkedFrom) // Someone may have started it since the commit.
+	return datadir.KillAll(ctx, s.LinkedFrom) // A server that is just starting has not written its control file yet.
 }
 
 // removeOldTablespaces removes the old version's tablespaces once the linked directories of s are in place. A later rebuild

@@ -353,6 +353,11 @@ func (e *edit) recovered(b *Backend, c Command) error {
 	if b.Status != StatusRecovering {
 		return fmt.Errorf("%s is %s", b.Name, b.Status)
 	}
+	e.endRebuild(b, c)
+	return nil
+}
+
+func (e *edit) endRebuild(b *Backend, c Command) {
 	b.Rebuild, b.Recovery = false, nil
 	e.setStatusAndRole(b, StatusWaiting, RoleUnknown)
 	e.addEvent(Event{Kind: EventNodeRecovered, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
@@ -360,5 +365,4 @@ func (e *edit) recovered(b *Backend, c Command) error {
 	e.suspendAfterRebuild(b)
 	e.clearSetAside(b.Name)
 	e.forgetOldVersion()
-	return nil
 }

@@ -289,11 +289,9 @@ var errFailoverOff = errors.New("failover is off, so the primary cannot be repla
 // acceptLoss records an operator's command to promote b even though it may lack acknowledged commits. c.Override
 // states that b is State.OnlyUpgraded, and ends its rebuild.
 func (e *edit) acceptLoss(b *Backend, c Command) error {
-	upgraded := c.Override && e.OldVersion() != nil && b.Status == StatusRecovering
+	upgraded := c.Override && e.OldVersion() != nil && b.Rebuild && b.Status != StatusDetached
 	if upgraded {
-		if err := e.recovered(b, c); err != nil {
-			return err
-		}
+		e.endRebuild(b, c)
 	}
 	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
 	// A failover can also wait without failover.synchronous, for example because the standby has lost WAL.

@@ -93,7 +93,8 @@ func (s *State) Links(backend string) bool {
 // OnlyUpgraded reports whether b, whose agent has reported l, runs with the new version's data before any standby has
 // caught up with the upgraded primary. It has every commit from before the upgrade, so an operator may promote it (S14).
 func (s *State) OnlyUpgraded(b *Backend, l *Local) bool {
-	return s.OldVersion() != nil && b.Status == StatusRecovering && l != nil && l.Server == ServerStandby && l.SystemID == s.SystemID && !l.Marker
+	return s.OldVersion() != nil && b.Rebuild && b.Status != StatusDetached &&
+		l != nil && l.Server == ServerStandby && l.SystemID == s.SystemID && !l.Marker
 }
 
 // convertsSettings reports whether an upgrade has based its settings on the current shared configuration, and may

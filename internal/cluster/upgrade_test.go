@@ -177,6 +177,7 @@ func TestLinkedStandby(t *testing.T) {
 	if u.apply(lost); u.try(Command{Kind: KindAcceptLoss, Backend: "h2"}) == nil {
 		t.Error("the loss is accepted without Override, want an error")
 	}
+	u.apply(Command{Kind: KindDetach, Backend: "h2"}, Command{Kind: KindAttach, Backend: "h2"}) // This cancels the request.
 	if u.apply(accept); u.Backend("h2").Rebuild || u.Successor != "h2" || u.OldVersion() != nil || u.SystemID != 8 {
 		t.Errorf("got %+v, want h2 as the successor with the new version", u.State)
 	}

@@ -29,6 +29,9 @@ import (
 // Bundle is the path of the bundle within the new data directory. Base backups omit names with this prefix.
 const Bundle = "pgsql_tmp.pgproxy/bundle"
 
+// maxBundleSize limits the files in a bundle, because packing them prolongs the pause.
+const maxBundleSize = 1 << 30
+
 type bundleHeader struct {
 	Failed string  `json:"failed,omitempty"` // the reason why no archive follows
 	Old    control `json:"old"`              // before pg_upgrade, which writes checkpoints that no standby has
@@ -60,7 +63,7 @@ func (h *Host) linkAndPack(ctx context.Context) error {
 	}
 	if err == nil {
 		err = h.writeBundle(b, func(w io.Writer) error {
-			p := packer{h.Plan, tar.NewWriter(w), b.New.WALFile}
+			p := &packer{Plan: h.Plan, archive: tar.NewWriter(w), firstWAL: b.New.WALFile}
 			return errors.Join(p.directory(limited, "."), p.archive.Close())
 		})
 	}
@@ -92,10 +95,11 @@ type packer struct {
 	*Plan
 	archive  *tar.Writer
 	firstWAL string
+	size     int64 // bytes of the files so far
 }
 
 // directory adds the contents of a directory.
-func (p packer) directory(ctx context.Context, dir string) error {
+func (p *packer) directory(ctx context.Context, dir string) error {
 	list, err := os.ReadDir(filepath.Join(p.work(), dir))
 	if err != nil || slices.Contains(emptied, dir) {
 		return err
@@ -133,7 +137,7 @@ func (p packer) directory(ctx context.Context, dir string) error {
 			err = p.archive.WriteHeader(header)
 		default:
 			header.Typeflag, header.Size = tar.TypeReg, info.Size()
-			err = p.file(header)
+			err = p.file(ctx, header)
 		}
 		if err != nil {
 			return err
@@ -143,7 +147,7 @@ func (p packer) directory(ctx context.Context, dir string) error {
 }
 
 // omits reports whether the standby needs no copy of a name in a directory.
-func (p packer) omits(dir, name string) bool {
+func (p *packer) omits(dir, name string) bool {
 	switch {
 	case dir == ".": // The other names are configuration files and logs.
 		own := name == "PG_VERSION" || name == "base" || name == "global" || strings.HasPrefix(name, "pg_") && !strings.Contains(name, ".")
@@ -158,7 +162,7 @@ func (p packer) omits(dir, name string) bool {
 
 // oldDirectory returns the counterpart of a directory in the old data directory. pg_upgrade preserves the numbers of
 // tablespaces, databases and relation files, but each version has its own subdirectory in a tablespace.
-func (p packer) oldDirectory(dir string) string {
+func (p *packer) oldDirectory(dir string) string {
 	parts := strings.Split(dir, "/")
 	if len(parts) == 4 && parts[0] == "pg_tblspc" {
 		for _, old := range entries(filepath.Join(p.Old.Data, parts[0], parts[1]), fmt.Sprintf("PG_%d_", p.From)) {
@@ -168,12 +172,16 @@ func (p packer) oldDirectory(dir string) string {
 	return filepath.Join(parts...)
 }
 
-func (p packer) file(header *tar.Header) error {
+func (p *packer) file(ctx context.Context, header *tar.Header) error {
+	if p.size += header.Size; p.size > maxBundleSize {
+		return errors.New("they exceed 1 GB")
+	}
 	f, err := os.Open(filepath.Join(p.work(), header.Name))
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+	defer context.AfterFunc(ctx, func() { f.Close() })() // That ends the copy.
 	if err = p.archive.WriteHeader(header); err == nil {
 		_, err = io.Copy(p.archive, f)
 	}

@@ -110,7 +110,7 @@ func (u *unpacker) entry(header *tar.Header, content io.Reader) error {
 	// The service's umask would take the group's access away, so each mode is set explicitly.
 	path, mode, outside := filepath.Join(u.Data, header.Name), fs.FileMode(header.Mode).Perm(), u.Outside[header.Name]
 	switch kind := header.Typeflag; {
-	case !filepath.IsLocal(header.Name) || kind == tar.TypeLink && !filepath.IsLocal(header.Linkname):
+	case !filepath.IsLocal(header.Name) || path == u.Data || kind == tar.TypeLink && !filepath.IsLocal(header.Linkname):
 		return fmt.Errorf("%s is outside the data directory", header.Name)
 	case outside != "":
 		return errors.Join(os.Mkdir(outside, mode), os.Chmod(outside, mode), os.Symlink(outside, path))

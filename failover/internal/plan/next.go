@@ -241,6 +241,8 @@ func next(v View) Step {
 		return nextDetached(v, b)
 	case fence:
 		return Step{Action: ActionFence, Why: fmt.Sprintf("this member has had no majority for %v", v.fenceAfter())}
+	case v.startsLinked(b):
+		return Step{Action: ActionStartStandby, Why: "the linked data may be the only copy while the primary is down"}
 	case b.Recovery != nil && (v.Files.Rebuilt != b.Recovery.ID || b.Recovery.FromPrimary && v.Files.Replay.Pending()) && v.State.Operation == nil:
 		return nextRecovery(v, b)
 	case !v.Managed && v.settled() && (v.Files.Marker || v.Files.Left || v.Files.Replay.Pending()):

@@ -63,8 +63,8 @@ func (w *ReplayWatch) Observe(v *View, busy bool) {
 	}
 }
 
-// linkAccepted reports whether an operator has accepted the loss for a linked standby that has not caught up. Nothing else
-// clears its mark for a rebuild.
+// linkAccepted reports whether an operator has accepted the loss for a linked standby that has not caught up, which
+// clears its mark for a rebuild. If the primary returns instead, the server is an ordinary standby that lags.
 func (v View) linkAccepted() bool {
 	b := v.State.Backend(v.Backend)
 	return v.Files.Replay.Linked && b != nil && !b.Rebuild && b.Recovery == nil
@@ -86,6 +86,13 @@ func CommitsNeed(s *cluster.State, standby string) bool {
 		}
 	}
 	return missing > 0
+}
+
+// startsLinked reports whether a stopped, linked standby must start although it is marked for a rebuild. An operator can
+// promote it only while it runs (S14).
+func (v View) startsLinked(b *cluster.Backend) bool {
+	return v.Files.Replay.Linked && b.Rebuild && v.Server.State == cluster.ServerStopped && v.State.UpPrimary() == nil &&
+		v.State.Operation == nil && !v.Files.Marker && !v.Files.Moving && !v.staysStopped()
 }
 
 // replayTarget returns the position that ends the replay. A failover may have discarded the recorded one.
