@@ -23,12 +23,12 @@ func (s *modelCluster) stop(n int, shutdown bool) {
 	s.must(s.Hosts[n].StopMember(ctx))
 }
 
-// checkStillOwner checks that host n still has the disk mounted and runs the server.
+// checkStillOwner checks that host n still has the disk mounted. Its server must run unless the host is shutting down.
 func (s *modelCluster) checkStillOwner(n int) {
 	s.t.Helper()
 	s.with(func(p *drbdpair.Pair) {
-		if !p.Host(n).Mounted() || !s.Hosts[n].ServerRuns() {
-			s.t.Fatalf("the server has left %s", s.Hosts[n].Name)
+		if mounted, runs, want := p.Host(n).Mounted(), s.Hosts[n].ServerRuns(), !p.Host(n).ShuttingDown; !mounted || runs != want {
+			s.t.Fatalf("on %s, the disk is mounted: %t, and the server runs: %t; want true and %t", s.Hosts[n].Name, mounted, runs, want)
 		}
 	})
 }
@@ -63,7 +63,7 @@ func TestHolderShutsDown(t *testing.T) {
 	w.Finish(0)
 }
 
-// TestHolderShutsDownAlone checks that pgproxy stops without moving the server if a move is impossible or not
+// TestHolderShutsDownAlone checks that pgproxy stops the server without moving it if a move is impossible or not
 // allowed during a host shutdown.
 func TestHolderShutsDownAlone(t *testing.T) {
 	pgtest.Long(t)
@@ -80,6 +80,7 @@ func TestHolderShutsDownAlone(t *testing.T) {
 		s.must(err)
 		s.stop(0, true)
 		s.checkStillOwner(0)
+		s.with(func(p *drbdpair.Pair) { p.Host(0).ShuttingDown = false })
 		s.must(s.Hosts[0].StartMember())
 		s.await("h1")
 		s.pcp(c.after...)

@@ -96,7 +96,7 @@ func (s *Server) requestStop(ctx context.Context, pid int) error {
 		}
 		if err := s.shell(ctx, s.cfg.StopCommand); err != nil && !s.hostStops.Load() {
 			return err
-		} else if err != nil { // systemctl needs D-Bus, which may have stopped already
+		} else if err != nil && ctx.Err() == nil { // systemctl needs D-Bus, which may have stopped already
 			s.log.Warn("agent.stop_command failed while the host is shutting down", "err", err)
 		}
 		if now, err := datadir.Postmaster(s.DataDir()); now != pid || err != nil || datadir.Stopping(s.DataDir()) {
