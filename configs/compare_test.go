@@ -34,7 +34,7 @@ var atOnce = strings.Fields(`
 	balance.cache_size balance.catalog_memory
 	failover.fence_after failover.restart_wait failover.start_wait failover.promote_wait failover.stop_wait
 	failover.disk_wait failover.hung_after failover.slot_keep
-	failover.synchronous failover.synchronous_method failover.synchronous_standbys failover.logical_slots
+	failover.synchronous failover.synchronous_method failover.synchronous_standbys failover.synchronous_site failover.logical_slots
 	failover.patroni.urls failover.patroni.backend_urls failover.patroni.user failover.patroni.password_file
 	failover.patroni.ca_file failover.patroni.cert_file failover.patroni.key_file
 	failover.patroni.timers.ttl failover.patroni.timers.loop_wait failover.patroni.timers.retry_timeout
@@ -47,7 +47,7 @@ var atOnce = strings.Fields(`
 	vip[].address vip[].interface vip[].mode vip[].role vip[].fallback vip[].check vip[].up vip[].down
 	routes[].refuse routes[].read_only routes[].pool.mode routes[].pool.size routes[].pool.min routes[].pool.bounded
 	watchdog.bootstrap watchdog.members[].name watchdog.members[].witness watchdog.members[].address watchdog.members[].other_addresses
-	log.level log.connections log.slow`)
+	site log.level log.connections log.slow`)
 
 // TestEveryKeyIsDecided checks that every key is classified as either applied by a reload or needing a
 // restart.

@@ -21,6 +21,7 @@ import (
 // and range of each key.
 type Config struct {
 	Name       string                `yaml:"name"`     // name of this member; defaults to the host name
+	Site       string                `yaml:"site"`     // data center of this member; empty in a cluster without sites
 	DataDir    string                `yaml:"data_dir"` // directory for the Raft log and the last known cluster state
 	Listen     proxy.ListenConfig    `yaml:"listen"`
 	Auth       proxy.AuthConfig      `yaml:"auth"`

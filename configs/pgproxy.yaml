@@ -23,6 +23,9 @@
 # a letter or digit. The default is the host name.
 #name: h2
 
+# The data center of this member, such as `east`. Sites take effect when every member has one.
+site: ""
+
 # The directory in which pgproxy stores the Raft log, the cluster state and the agent's files.
 # This is not PostgreSQL's data directory.
 data_dir: /var/lib/pgproxy
@@ -380,7 +383,7 @@ failover:
   # up before the disk is full.
   slot_keep: 17179869184
   # Whether commits wait for a standby, so that a failover cannot lose them. This key and the next
-  # two must be the same on all members. `on` and `strict` require `mode: managed`.
+  # three must be the same on all members. `on` and `strict` require `mode: managed`.
   # - `off`: pgproxy leaves `synchronous_standby_names` to you.
   # - `on`: pgproxy manages that setting. If no standby is available, writes continue unprotected.
   # - `strict`: Like `on`, but commits wait if no standby is available.
@@ -393,6 +396,8 @@ failover:
   #   fails.
   # - `any`: All standbys are candidates, and the fastest ones confirm.
   synchronous_method: first
+  # Where those standbys are: at `any` site, or at an `other` site than the primary.
+  synchronous_site: any
   # Which logical replication slots survive a failover, on PostgreSQL 17 and later. If the key is
   # empty, it acts as `flagged`, except that `promote` and `leave` never refuse to lose a slot.
   # - `flagged`: those that were created with `failover = true`.

@@ -62,6 +62,7 @@ func (v validator) validate() {
 	v.limits()
 	v.balance()
 	v.failover()
+	v.site()
 	v.duration("hold.timeout", v.Hold.Timeout, 0, day)
 	v.duration("hold.drain", v.Hold.Drain, 0, time.Minute)
 	v.between("hold.max_clients", v.Hold.MaxClients, 1, 1_000_000)

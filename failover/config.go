@@ -39,6 +39,15 @@ const (
 	MethodAny   SynchronousMethod = "any" // list all standbys, and let any of them confirm a commit
 )
 
+// SynchronousSite is the value of failover.synchronous_site.
+type SynchronousSite string
+
+// The values of failover.synchronous_site.
+const (
+	SiteAny   SynchronousSite = "any"
+	SiteOther SynchronousSite = "other" // only standbys outside the primary's site confirm commits
+)
+
 // Config is the failover section of the configuration file.
 type Config struct {
 	Mode    Mode            `yaml:"mode"`
@@ -63,6 +72,7 @@ type Config struct {
 	Synchronous         Synchronous       `yaml:"synchronous"`
 	SynchronousMethod   SynchronousMethod `yaml:"synchronous_method"`
 	SynchronousStandbys int               `yaml:"synchronous_standbys"` // number of standbys that must confirm a commit
+	SynchronousSite     SynchronousSite   `yaml:"synchronous_site"`
 
 	LogicalSlots cluster.SlotMode `yaml:"logical_slots"`
 }
@@ -76,6 +86,7 @@ func (c Config) Rule() *cluster.SyncRule {
 	if c.SynchronousMethod == MethodAny {
 		rule.Method = cluster.SyncAny
 	}
+	rule.OtherSite = c.SynchronousSite == SiteOther
 	return rule
 }
 
@@ -92,6 +103,6 @@ func Default() Config {
 		HungAfter:   3 * time.Second,
 		SlotKeep:    16 << 30,
 
-		Synchronous: SynchronousOff, SynchronousMethod: MethodFirst, SynchronousStandbys: 1,
+		Synchronous: SynchronousOff, SynchronousMethod: MethodFirst, SynchronousStandbys: 1, SynchronousSite: SiteAny,
 	}
 }

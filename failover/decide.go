@@ -121,6 +121,7 @@ func Decide(in Input) Decision {
 
 // steps lists the parts of Decide in the order in which they run.
 var steps = []func(*pass){
+	recordSites,
 	releaseAgentWork,
 	handleImpostors,
 	recordOutageStart,

@@ -35,6 +35,10 @@ func manageSyncStandbys(p *pass) {
 		p.propose(cluster.Command{Kind: cluster.KindGuarantee, Reason: "failover.synchronous is off"})
 		return
 	}
+	if rule.OtherSite && !p.state.HasSites() { // not every voter has a site yet, and the State may be unable to store the setting
+		rule = new(*rule)
+		rule.OtherSite = false
+	}
 	l := p.agentReport(primary)
 	if l == nil || l.Server != cluster.ServerPrimary || l.Timeline != p.state.Timeline || primary.Status != cluster.StatusUp ||
 		p.in.State.Timeline != p.state.Timeline || g == nil && len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < connectWait {

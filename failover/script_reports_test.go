@@ -113,6 +113,8 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 		r.Managed = true
 	case "witness":
 		r.Witness = true
+	case "site":
+		r.Site = w[1]
 	case "leaving":
 		r.Leaving = true
 	case "no-readers":

@@ -81,6 +81,7 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindLogical:        (*edit).recordLogical,
 	KindForgetSlots:    (*edit).forgetSlots,
 	KindUpgraded:       (*edit).commitUpgrade,
+	KindSites:          (*edit).setSites,
 }
 
 // backendCommands maps the commands that concern one backend to their handlers.

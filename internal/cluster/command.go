@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"time"
 
@@ -108,6 +109,7 @@ const (
 	// KindDowngrade gives up a committed upgrade, and begins a failover to Backend. Due lists the standbys that still have
 	// the old version's data. It requires Expect.
 	KindDowngrade
+	KindSites // replaces State.Sites with Sites
 )
 
 var kindNames = []string{
@@ -159,6 +161,7 @@ var kindNames = []string{
 	KindForgetSlots:    "forget slots",
 	KindUpgraded:       "upgraded",
 	KindDowngrade:      "downgrade",
+	KindSites:          "sites",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -241,8 +244,9 @@ type Command struct {
 	// Cause takes the place of Reason. The kinds that record an error message ignore it: KindFault,
 	// KindRecoverFailed, and KindRestartStandby with Off. See Command.For.
 	Cause *cause.Cause `json:"cause,omitempty"`
-	// FromPrimary is used by KindRecover, and requires SixthRelease.
-	FromPrimary bool `json:"from_primary,omitempty"`
+	// The following fields require SixthRelease.
+	FromPrimary bool              `json:"from_primary,omitempty"` // used by KindRecover
+	Sites       map[string]string `json:"sites,omitempty"`        // used by KindSites
 }
 
 // For returns the command in the form that s can store. Below FifthRelease, that replaces Cause with its sentence.
@@ -267,6 +271,8 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
+	case c.Sites != nil, c.Chosen != nil && c.Chosen.Rule.OtherSite:
+		return SixthRelease
 	case c.Kind >= KindDowngrade, c.FromPrimary, c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits, cause.NoneUpgraded, cause.OnlyUpgraded),
 		c.Cause.Is(cause.CertificateRejected), c.Upgrade != nil && (c.Upgrade.Shared != nil || c.Upgrade.Crashed || c.Upgrade.Link != ""):
 		return SixthRelease
@@ -383,6 +389,13 @@ func (c Command) String() string {
 		}
 	case KindOutbox, KindMarks, KindRestored, KindShare, KindReversed, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindDowngrade, KindUnknown:
+	case KindSites:
+		for _, member := range slices.Sorted(maps.Keys(c.Sites)) {
+			fmt.Fprintf(&b, " %s=%s", member, c.Sites[member])
+		}
+		if len(c.Sites) == 0 {
+			b.WriteString(" end")
+		}
 	case KindLogical:
 		fmt.Fprintf(&b, ": %s", c.Logical.describe())
 	case KindForgetSlots:

@@ -107,6 +107,8 @@ const (
 	EventUpgradeStep
 	EventUpgradeEnded // the upgrade was given up before the primary stopped, or the primary did not start again
 	EventUpgraded     // the new version is committed
+
+	EventSite // the member in Backend is now at the site in Detail; requires SixthRelease
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -182,6 +184,8 @@ var eventForms = []struct{ name, text string }{
 	EventUpgradeStep:   {"upgrade_step", "upgrade: %s"},
 	EventUpgradeEnded:  {"upgrade_ended", "upgrade given up"},
 	EventUpgraded:      {"upgraded", "upgraded to PostgreSQL %s"},
+
+	EventSite: {"site", "site: %s"},
 }
 
 var eventNames = func() (words []string) {

@@ -279,6 +279,8 @@ func drawCommand(t *rapid.T, s *State) Command {
 		c.Off = rapid.Bool().Draw(t, "off")
 	case KindAdvance:
 		c.Phase = Phase(rapid.IntRange(int(PhaseUnknown), int(PhaseConvert)).Draw(t, "phase"))
+	case KindSites:
+		c.Sites = rapid.SampledFrom([]map[string]string{nil, {"h1": ""}, {"h1": "east"}, {"h1": "east", "h2": "west"}}).Draw(t, "sites")
 	case KindHold:
 		c.Address = rapid.SampledFrom([]string{"v", "w"}).Draw(t, "address")
 		c.Member = rapid.SampledFrom([]string{"", "h1", "h2"}).Draw(t, "member")

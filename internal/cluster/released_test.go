@@ -21,6 +21,11 @@ import (
 // line only after you have made sure that no member writes the field or value while State.Format is below
 // SixthRelease: Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
 var addedInSixthRelease = []string{
+	"cluster.State sites,omitempty map[string]string",
+	"cluster.Command sites,omitempty map[string]string",
+	"cluster.SyncRule other_site,omitempty bool",
+	"cluster.Kind = sites",
+	"cluster.EventKind = site",
 	"cause.Code = refuses_logins",
 	"cause.Code = no_standby_admits",
 	"cause.Code = fetching_for_match",

@@ -15,6 +15,8 @@ type Report struct {
 	Format  int           `json:"format"`            // highest format level that the member can read
 	Up      time.Duration `json:"up"`                // time since the member's process started
 	Epoch   uint64        `json:"epoch"`             // epoch of the last State that the member has applied
+	// Site is the site in the member's configuration file. Decisions use State.Sites instead.
+	Site string `json:"site,omitempty"`
 	// TwoHostsFault is the reason why watchdog.two_hosts would not work on this member, or empty.
 	TwoHostsFault string `json:"two_hosts_fault,omitempty"`
 	// Differs describes how the member's configuration file differs from the configuration in the State. It

@@ -130,6 +130,8 @@ type State struct {
 	Logical *Logical `json:"logical,omitempty"`
 	// Upgrade is nil until the first major upgrade by pgproxy upgrade begins, and after pgproxy adopt.
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
+	// Sites maps the name of each member to its site. It is nil in a cluster without sites, and is immutable.
+	Sites map[string]string `json:"sites,omitempty"`
 }
 
 // LastPrimary returns the name of the primary, or of the former primary while there is none. It returns "" if

@@ -13,6 +13,8 @@ type SyncRule struct {
 	Strict   bool       `json:"strict,omitempty"` // commits wait even if too few standbys are available
 	Method   SyncMethod `json:"method"`
 	Standbys int        `json:"standbys"` // number of standbys that must confirm a commit
+	// OtherSite is true if failover.synchronous_site is other. It requires SixthRelease.
+	OtherSite bool `json:"other_site,omitempty"`
 }
 
 // Guarantee holds the synchronous standbys that pgproxy has chosen for the primary. It is immutable. To find

@@ -88,6 +88,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventUpgradeStep:      {phase, Text},
 	cluster.EventUpgradeEnded:     {reason: Text},
 	cluster.EventUpgraded:         {detail: oneOf("NUMBER")},
+	cluster.EventSite:             {detail: oneOf("NAME")},
 	cluster.EventFailoverOff:      {reason: Text},
 	cluster.EventFailoverOn:       {reason: Text},
 	cluster.EventPrimaryGone:      {reason: Text},

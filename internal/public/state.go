@@ -16,7 +16,8 @@ func State(s *cluster.State, details DetailRule) *cluster.State {
 	p := &cluster.State{
 		Epoch: s.Epoch, Format: s.Format, Primary: s.Primary, Former: s.Former, Timeline: s.Timeline, FailoverOff: s.FailoverOff,
 		StrictSuspended: s.StrictSuspended, Upgrade: upgrade(s.Upgrade),
-		Disk:     s.Disk, // it contains no text except backend names
+		Disk:  s.Disk, // it contains no text except backend names
+		Sites: s.Sites, Sync: cluster.Sync{Num: s.Sync.Num, Standbys: s.Sync.Standbys},
 		Backends: mapSlice(s.Backends, backend), Addresses: mapSlice(s.Addresses, address),
 		Problems: mapSlice(s.Problems, details.problem), Events: mapSlice(s.Events, details.event), Changes: mapSlice(s.Changes, change),
 	}
@@ -110,7 +111,7 @@ func Reports(reports cluster.Reports) cluster.Reports {
 	all := make(cluster.Reports, len(reports))
 	for member, r := range reports {
 		all[member] = cluster.Reported{At: r.At, Report: cluster.Report{
-			Member: r.Member, Witness: r.Witness, Version: r.Version, Differs: Differs(r.Differs), Fault: Text(r.Fault), LoopStall: r.LoopStall,
+			Member: r.Member, Witness: r.Witness, Site: r.Site, Version: r.Version, Differs: Differs(r.Differs), Fault: Text(r.Fault), LoopStall: r.LoopStall,
 			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: mapSlice(r.Links, link), Unreached: mapSlice(r.Unreached, unreached),
 			Patroni: patroni(r.Patroni), TwoHostsFault: Text(r.TwoHostsFault), Keys: r.Keys, Closed: r.Closed,
 			Up: r.Up, MemberLinks: mapSlice(r.MemberLinks, memberLink), Interfaces: mapSlice(r.Interfaces, interfaceFault),

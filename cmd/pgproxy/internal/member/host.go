@@ -24,6 +24,7 @@ import (
 func (m *member) completeReport(r *cluster.Report) {
 	r.Leaving, r.Unreached = m.leaving.Load(), m.reach.Unreached()
 	r.Interfaces, r.Compared = m.interfaces.current(), m.comparedKeys()
+	r.Site = m.running().Site
 	m.reportShared(r)
 	if fault := m.fileError.Load(); fault != nil {
 		r.Differs = cluster.DiffersByFault + *fault

@@ -84,12 +84,12 @@ func (f *activeConfig) setBackends(backends []proxy.BackendConfig) {
 			Preference: b.Preference(),
 		})
 	}
-	// Omit Preference and Storage if they are unset, so that the fingerprint matches that of members of
+	// Omit Preference, Storage and OtherSite if they are unset, so that the fingerprint matches that of members of
 	// earlier releases, which do not have these fields.
 	text := strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), fmt.Sprintf(" Preference:%+v", cluster.Preference{}), "")
 	f.fingerprint = strings.ReplaceAll(text, " Storage:}", "}")
 	if rule := f.Failover.Rule(); rule != nil {
-		f.fingerprint += fmt.Sprintf(" %+v", *rule)
+		f.fingerprint += strings.Replace(fmt.Sprintf(" %+v", *rule), " OtherSite:false", "", 1)
 	}
 }
 
