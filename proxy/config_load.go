@@ -24,7 +24,7 @@ import (
 // settings, whose classifier is kept with its cache if the section `balance` has not changed.
 func (c *Config) clusterSettings(monitorPassword string, old *upstream.Settings) (s *upstream.Settings, err error) {
 	s = &upstream.Settings{
-		BackendTLS: c.BackendTLS, AuthCache: c.Auth.Cache, Pools: c.pools(), Balance: c.Balance, KeepListening: c.Listen.OnFailover == ListenKeep,
+		Member: c.Member, BackendTLS: c.BackendTLS, AuthCache: c.Auth.Cache, Pools: c.pools(), Balance: c.Balance, KeepListening: c.Listen.OnFailover == ListenKeep,
 	}
 	if s.HBA, s.IdentMap, err = loadHBA(c); err != nil {
 		return nil, err

@@ -127,7 +127,7 @@ func (e *sessionEnv) usable(r *upstream.Routing, name string) bool {
 			return true
 		}
 	}
-	return false
+	return hasStandby(r.FarStandbys, name) && name == e.redirectTarget
 }
 
 // readBackendTime is how long a session with monotonic reads keeps reading from the same server. Switching

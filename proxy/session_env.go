@@ -189,7 +189,8 @@ func (e *sessionEnv) Synchronous() bool { return e.cluster.State().Guarantee != 
 // standby.
 func (e *sessionEnv) ClockOff(standby string) bool {
 	r := e.cluster.Routing.Load()
-	return r != nil && r.Primary == upstream.PrimaryOpen && slices.ContainsFunc(r.Standbys, func(c lb.Candidate) bool { return c.Name == standby && c.ClockOff })
+	off := func(c lb.Candidate) bool { return c.Name == standby && c.ClockOff }
+	return r != nil && r.Primary == upstream.PrimaryOpen && (slices.ContainsFunc(r.Standbys, off) || slices.ContainsFunc(r.FarStandbys, off))
 }
 
 // CloseIdle closes the idle connections to the server in slot and all connections that listen for DDL. It is

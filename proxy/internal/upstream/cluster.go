@@ -75,6 +75,7 @@ type Deps struct {
 
 // Settings is the configuration of a Cluster, with all files already read. It is immutable.
 type Settings struct {
+	Member     string // name of this member
 	Login      *backend.Rules
 	BackendTLS backend.TLSConfig
 	HBA        *auth.HBA

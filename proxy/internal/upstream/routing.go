@@ -17,6 +17,7 @@ type Routing struct {
 	ReadOnlyStandbys []lb.Candidate // standbys that may serve read-only sessions
 	WeightedReadOnly []lb.Candidate // those of ReadOnlyStandbys whose weight is not 0
 	All              []lb.Candidate // the standbys for load-balanced reads, plus the primary if it is usable
+	FarStandbys      []lb.Candidate // usable standbys at other sites that get only the reads of a redirect that names them
 	StandbyWeight    int
 	PrimaryWeight    int
 	CommitsWait      bool // true if commits wait for synchronous standbys
@@ -71,6 +72,9 @@ func (c *Cluster) UpdateRouting() time.Duration {
 		}
 	}
 	r.StandbyWeight = lb.TotalWeight(r.Standbys)
+	if site := state.MemberSite(c.settings.Load().Member); site != "" {
+		r.preferSite(state, site)
+	}
 	c.Metrics.Configure(state.Backends)
 	c.Routing.Store(r)
 	return remaining
