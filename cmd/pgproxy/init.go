@@ -57,6 +57,7 @@ If "pgproxy status" notes that an earlier release has set up the cluster, run th
 	flags.StringVarP(&c.ConfigFile, "config", "c", "", "file with further keys for pgproxy.yaml")
 	flags.BoolVar(&update, "update", false, "give this host of a cluster from an earlier pgproxy init the server's rules, TLS and the systemd drop-ins")
 	flags.StringVar(&c.Name, "name", "", "name of this host in the cluster; the default is the host name without its domain")
+	flags.StringVar(&c.Site, "site", "", "name of this host's data center, if the cluster will span several")
 	flags.StringVar(&c.Address, "address", "", "IP address at which the other hosts reach this one; the default is the one in the subnet of --vip, or the only one")
 	flags.StringVar(&c.Interface, "interface", "", "network interface for the virtual IP; the default is the one in its subnet")
 	flags.StringSliceVar(&c.Allow, "allow", nil, "further network of later hosts, such as 10.78.0.0/24; can be repeated")

@@ -61,6 +61,8 @@ again. A host outside the subnet of a virtual IP never holds that address.`,
 	f.StringVar(&c.Token, "token", "", "token from pgproxy init or pgproxy token")
 	f.StringVar(&c.Role.Name, "name", "", "name of this member and its server (default: the host name)")
 	f.StringVar(&c.Role.Address, "address", "", "IP address at which the other hosts reach this one (default: the address that leads to the cluster's servers)")
+	f.StringVar(&c.Role.Site, "site", "", "name of this host's data center; required if the cluster has sites")
+	f.StringVar(&c.Role.VIP, "vip", "", "virtual IP of that site, unless ADDRESS is at the same site")
 	f.BoolVar(&c.Role.Witness, "witness", false, "join as a witness, which votes but has no server and no clients")
 	f.IntVar(&c.Role.Weight, "weight", 1, "the server's share of the reads (backends[].weight)")
 	f.IntVar(&c.Role.FailoverPriority, "failover-priority", 1, "preference for promotion; 0 means never automatically (backends[].failover_priority)")
@@ -75,6 +77,9 @@ func checkJoinFlags(c *setup.Join, given func(flag string) bool) error {
 		if c.Role.Witness && given(flag) {
 			return fmt.Errorf("--%s cannot be combined with --witness, because a witness has no server", flag)
 		}
+	}
+	if c.Role.VIP != "" && (c.Role.Site == "" || c.Role.Witness) {
+		return errors.New("--vip needs --site, and cannot be combined with --witness, because a witness holds no virtual IP")
 	}
 	if c.Token == "" {
 		return errors.New("--token is missing; run pgproxy token on a member to get one")

@@ -85,6 +85,11 @@ type Preview struct {
 	// ServerFiles maps each key of listen.tls that names a file of Member's server to the server's setting for that
 	// file. These files are not sent. The new host uses those of its own server.
 	ServerFiles map[string]string `json:"server_files,omitempty"`
+	// Sites has the site of each member, and VIPSites that of each virtual IP that a member holds. Both are empty in a
+	// cluster without sites.
+	Sites    map[string]string `json:"sites,omitempty"`
+	VIPSites map[string]string `json:"vip_sites,omitempty"`
+	Lease    time.Duration     `json:"lease,omitempty"` // value of watchdog.lease
 }
 
 // Member is a member of the cluster.

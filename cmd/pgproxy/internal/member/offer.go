@@ -84,6 +84,13 @@ func (m *member) offerPlace(p *invite.Preview) {
 			p.ClientVIPs = append(p.ClientVIPs, v.Address)
 		}
 	}
+	s := m.main.watchdog.State()
+	p.Sites, p.VIPSites, p.Lease = s.Sites, map[string]string{}, m.cfg.Watchdog.Lease
+	for _, a := range s.Addresses {
+		if site := s.MemberSite(a.Holder); site != "" {
+			p.VIPSites[a.Address] = site
+		}
+	}
 }
 
 // offerConfig adds the configuration file at path, and the files that it refers to.

@@ -27,6 +27,7 @@ type Init struct {
 	Dialog
 	Server          ServerFlags
 	Name            string   // name of the member and the backend; empty for the host name
+	Site            string   // site of this host; empty for a cluster without sites
 	VIPs            []string // virtual IPs, with or without a prefix length
 	ConfigFile      string   // file with further keys of pgproxy.yaml; empty for none
 	Address         string   // this host's address; empty to derive it
@@ -273,5 +274,8 @@ func (c *Init) printNext(ctx context.Context, host firstHost, cfg *configs.Confi
 	c.Printf("\nThe cluster is running. Clients connect to %s, port %s.\n"+
 		"To survive the loss of any host, it needs two more. Install PostgreSQL and pgproxy on them, and run:\n\n%s\n"+
 		"Each token admits one host within an hour. \"sudo pgproxy token\" prints another.\n", entry, port, commands)
+	if cfg.Site != "" {
+		c.Printf("Add --site %s on a host at this site. At another site, add its name with --site, and its virtual IP with --vip.\n", cfg.Site)
+	}
 	return nil
 }

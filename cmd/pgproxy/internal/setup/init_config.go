@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -95,6 +96,7 @@ func (c *Init) readKeys() (g givenKeys, err error) {
 	refuse(g.keys.get("vip") != nil && g.keys.list("vip") == nil, "vip", "want a list with at least one entry")
 	refuse(g.keys.get("failover.mode") != nil && g.keys.text("failover.mode") != "managed", "failover.mode", "pgproxy init sets up only the mode managed")
 	refuse(c.Name != "" && g.keys.get("name") != nil, "name", "cannot be combined with --name")
+	refuse(c.Site != "" && g.keys.get("site") != nil, "site", "cannot be combined with --site")
 	refuse(c.Address != "" && g.keys.first("backends").get("address") != nil, "backends[0].address", "cannot be combined with --address")
 	refuse(c.Synchronous && g.keys.get("failover.synchronous") != nil, "failover.synchronous", "cannot be combined with --synchronous")
 	return g, errors.Join(faults...)
@@ -119,7 +121,7 @@ func (g givenKeys) invalid(faults configs.Faults) error {
 	if text == "" {
 		return nil
 	}
-	return errors.New("the configuration would be invalid; check --name, --vip and --config:" + text)
+	return errors.New("the configuration would be invalid; check --name, --site, --vip and --config:" + text)
 }
 
 // plainRole matches the role names that need no quotes in pg_hba.conf.
@@ -148,14 +150,18 @@ func (c *Init) configuration(h firstHost, s *Server, given givenKeys) (mapping, 
 	if _, port, _ := net.SplitHostPort(listen); len(own.addresses()) > 1 {
 		listen = "*:" + port
 	}
-	file := mapping{}.with("name", h.name).with("listen.address", "*:9999").with("backends", nil).
+	file, twoHosts := mapping{}.with("name", h.name), watchdog.TwoHostsPrimaryContinues
+	if site := cmp.Or(c.Site, given.keys.text("site")); site != "" {
+		file, twoHosts = file.with("site", site), watchdog.TwoHostsWait // Sites support no other value.
+	}
+	file = file.with("listen.address", "*:9999").with("backends", nil).
 		with("monitor.user", c.MonitorUser).with("monitor.password_file", MonitorPasswordFile)
 	if c.Synchronous {
 		file = file.with("failover.synchronous", "on")
 	}
 	file = file.with("agent", s.agentKeys()).with("agent.replication.user", c.ReplicationUser).with("agent.replication.password_file", ReplicationPasswordFile).
 		with("watchdog.listen", listen).with("watchdog.secret_file", SecretFile).with("watchdog.bootstrap", false).
-		with("watchdog.two_hosts", watchdog.TwoHostsPrimaryContinues).
+		with("watchdog.two_hosts", twoHosts).
 		merge(given.keys).with("backends", []mapping{backend}).with("watchdog.members", []mapping{own})
 	if len(h.vips) > 0 {
 		file = file.with("vip", h.vips)

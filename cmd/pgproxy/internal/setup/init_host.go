@@ -164,19 +164,31 @@ func listAddresses(networks []network) string {
 // checkFree returns an error if the service could not open its ports, or would take an address that is in use.
 func (h firstHost) checkFree(ctx context.Context, cfg *configs.Config) error {
 	if len(h.taken) > 0 {
-		return fmt.Errorf("the virtual IP %s is already an address of this host; remove it, or choose an unused one", h.taken[0])
+		return errTaken(h.taken[0])
 	}
 	if err := checkListeners(cfg); err != nil {
 		return err
 	}
 	for _, v := range cfg.VIP {
-		owner, err := vip.Owner(ctx, v)
-		if err != nil {
-			return fmt.Errorf("check that no machine uses the virtual IP %s: %w", v.Address, err)
+		if err := checkUnowned(ctx, v); err != nil {
+			return err
 		}
-		if owner != nil {
-			return fmt.Errorf("another machine (%s on %s) uses the virtual IP %s; remove it there, or choose an unused one", owner, v.Interface, v.Address)
-		}
+	}
+	return nil
+}
+
+func errTaken(address string) error {
+	return fmt.Errorf("the virtual IP %s is already an address of this host; remove it, or choose an unused one", address)
+}
+
+// checkUnowned returns an error if another machine has a virtual IP.
+func checkUnowned(ctx context.Context, v vip.Config) error {
+	owner, err := vip.Owner(ctx, v)
+	if err != nil {
+		return fmt.Errorf("check that no machine uses the virtual IP %s: %w", v.Address, err)
+	}
+	if owner != nil {
+		return fmt.Errorf("another machine (%s on %s) uses the virtual IP %s; remove it there, or choose an unused one", owner, v.Interface, v.Address)
 	}
 	return nil
 }

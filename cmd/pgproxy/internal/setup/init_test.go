@@ -78,6 +78,16 @@ func TestInitConfigurationKeepsValues(t *testing.T) {
 	}
 }
 
+func TestInitAtSite(t *testing.T) {
+	server := &Server{DataDirectory: "/data", ConfigFile: "/pg.conf", BinDirectory: "/bin", SocketDirectory: "/run", Port: 5432, Superuser: "postgres"}
+	c, host := Init{Site: "east", MonitorUser: "pgproxy", ReplicationUser: "repl"}, firstHost{name: "h1", address: netip.MustParseAddr("10.1.0.11")}
+	if _, cfg, err := c.configuration(host, server, givenKeys{}); err != nil || cfg.Site != "east" {
+		t.Errorf("got the configuration %+v and the error %v, want the site east", cfg, err)
+	}
+	_, _, err := c.configuration(host, server, givenKeys{keys: mapping{}.with("watchdog.two_hosts", "primary_continues")})
+	wantError(t, "two_hosts", err, "site: not supported")
+}
+
 func TestSettingsAreNeverLowered(t *testing.T) {
 	r := requirement{"max_wal_senders", "10", true}
 	for _, tc := range []struct {

@@ -36,6 +36,8 @@ type Join struct {
 type Role struct {
 	Name             string
 	Address          string // empty for the address that leads to the member's server
+	Site             string // empty in a cluster without sites
+	VIP              string // virtual IP of that site; empty to inherit those of a member at the same site
 	Witness          bool
 	Weight           int
 	FailoverPriority int
@@ -57,7 +59,7 @@ func (r Role) entry(address string) mapping {
 // Validate returns an error if a configuration file could not have these values.
 func (r Role) Validate() error {
 	member := mapping{}.with("name", r.Name).with("address", "192.0.2.1:9000")
-	text := render(joinHeader, mapping{}.with("name", r.Name).with("backends", []mapping{r.entry("192.0.2.1:5432")}).with("agent.data_directory", "/data").
+	text := render(joinHeader, mapping{}.with("name", r.Name).with("site", r.Site).with("backends", []mapping{r.entry("192.0.2.1:5432")}).with("agent.data_directory", "/data").
 		with("watchdog.listen", "*:9000").with("watchdog.secret_file", SecretFile).with("watchdog.members", []mapping{member}))
 	if faults := configs.Parse(ConfigFile, []byte(text)).Faults; len(faults) > 0 {
 		return fmt.Errorf("invalid option: %s: %s", faults[0].Path, faults[0].Message)
@@ -177,7 +179,7 @@ func (j *joining) identity() invite.Host {
 // inspectHost finds this host's networks and server.
 func (j *joining) inspectHost(ctx context.Context) (err error) {
 	h := &j.host
-	h.name, h.witness = j.Role.Name, j.Role.Witness
+	h.name, h.site, h.witness = j.Role.Name, j.Role.Site, j.Role.Witness
 	if h.networks, err = localNetworks(); err != nil || h.witness {
 		return err
 	}
@@ -236,6 +238,9 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 			return nil, nil, err
 		}
 	}
+	if err := j.inspectSite(ctx, p); err != nil {
+		return nil, nil, err
+	}
 	for _, f := range p.Withheld {
 		if !exists(f.Path) {
 			return nil, nil, fmt.Errorf("%s of %s is valid only for that host; install one for this host as %s", f.Key, p.Member, f.Path)
@@ -249,12 +254,12 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 		return p, notes, err
 	}
 	for _, address := range p.VIPs {
-		if j.host.deviceFor(vip.Config{Address: address}) == "" {
+		if p.VIPSites[address] == h.site && h.deviceFor(vip.Config{Address: address}) == "" {
 			notes = append(notes, "This host is not in the subnet of the virtual IP "+address+", and will never announce it.")
 		}
 	}
 	if cert := j.progress.Settings["ssl_cert_file"]; cert != "" && p.ServerFiles["listen.tls.cert_file"] != "" {
-		notes = append(notes, uncoveredNotes(j.owner, absoluteFrom(j.server.DataDirectory, cert), p.ClientVIPs)...)
+		notes = append(notes, uncoveredNotes(j.owner, absoluteFrom(j.server.DataDirectory, cert), h.clientVIPs(p))...)
 	}
 	if file := j.blockFile(p); file != "" && !isWithin(file, j.server.DataDirectory) {
 		if err := checkEditable(ctx, j.server, file); err != nil {
@@ -293,7 +298,7 @@ func (j *joining) preparation(ctx context.Context) (Plan, error) {
 	if j.progress.Survival = survival(p, j.host.name, j.host.witness); j.progress.Survival != "" {
 		notes = append(notes, j.progress.Survival)
 	}
-	plan := Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, notes), "\n")}
+	plan := Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, j.host.siteNotes(p), notes), "\n")}
 	plan.Add(Step{Title: "Use the token to fetch the configuration and the secrets from " + p.Member, Do: j.claim})
 	if j.adopted != nil {
 		steps, err := j.adoptionSteps(ctx, p)

@@ -17,6 +17,8 @@ const joinHeader = member.WrittenBy + "join. This file describes only this host;
 // A newcomer describes the joining host for its configuration file.
 type newcomer struct {
 	name        string
+	site        string
+	vip         mapping // the entry of the section vip for the option --vip, or nil
 	witness     bool
 	address     netip.Addr   // address of the server, or of a witness on the servers' network
 	members     []netip.Addr // addresses of the member, in the order of preference
@@ -78,12 +80,15 @@ func (n newcomer) configuration(text []byte, theirs *configs.Config) (mapping, e
 		return nil, fmt.Errorf("read the configuration of %s: %w", theirs.Name, err)
 	}
 	own := mapping{{Key: "name", Value: n.name}}
+	if n.site != "" {
+		own = own.with("site", n.site)
+	}
 	if n.backend != nil {
 		own = own.with("backends", []mapping{n.backend})
 		local := asMapping(shared.get("agent")).without("data_directory", "config_file", "bin_directory", "connect", "log_file", "start_command", "stop_command", "tablespaces")
 		own = own.with("agent", slices.Concat(n.agent, local))
 	}
-	own = append(own, shared.without("name", "data_dir", "backends", "agent", "vip")...)
+	own = append(own, shared.without("name", "site", "data_dir", "backends", "agent", "vip")...)
 	for _, l := range theirs.Listeners() {
 		if isHostAddress(l.Address, theirs) {
 			own = own.with(l.Key, n.withPortOf(l.Address))
@@ -117,12 +122,16 @@ func memberEntry(name string, addresses []netip.Addr, port string) mapping {
 	return entry
 }
 
-// virtualIPs returns the entries of the vip section that this host can hold, with its own interfaces.
+// virtualIPs returns the entries of the vip section that this host can hold, with its own interfaces. It
+// inherits none from a member at another site.
 func (n newcomer) virtualIPs(shared mapping, theirs *configs.Config) (all []mapping) {
 	for i, entry := range shared.list("vip") {
-		if device := n.deviceFor(theirs.VIP[i]); device != "" {
+		if device := n.deviceFor(theirs.VIP[i]); device != "" && (n.site == "" || n.site == theirs.Site) {
 			all = append(all, entry.with("interface", device))
 		}
+	}
+	if n.vip != nil && !slices.ContainsFunc(all, func(entry mapping) bool { return entry.text("address") == n.vip.text("address") }) {
+		all = append(all, n.vip)
 	}
 	return all
 }

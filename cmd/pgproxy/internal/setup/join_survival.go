@@ -38,6 +38,8 @@ func survival(p *invite.Preview, name string, witness bool) string {
 		return "The cluster has only one server, so the loss of its host stops writes."
 	case members > 2 && p.Strict && servers == 2:
 		return "The cluster fails over when a host is lost, but commits then wait until it returns, because failover.synchronous is strict."
+	case members > 2 && len(p.Sites) > 0:
+		return fmt.Sprintf("With %d members, the cluster survives the loss of any %d of its hosts. pgproxy status shows what the loss of a site would cost.", members, (members-1)/2)
 	case members > 2:
 		return fmt.Sprintf("With %d members, the cluster survives the loss of any %d of its hosts, as long as a server remains.", members, (members-1)/2)
 	case witnesses > 0:

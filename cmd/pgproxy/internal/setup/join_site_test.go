@@ -1,0 +1,100 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/invite"
+)
+
+func TestCheckSite(t *testing.T) {
+	labeled := &invite.Preview{Sites: map[string]string{"h1": "east", "h2": "east", "h3": "west"}}
+	wantError(t, "no sites", checkSite(&invite.Preview{}, ""), "")
+	wantError(t, "a new site", checkSite(labeled, "north"), "")
+	wantError(t, "only the cluster", checkSite(labeled, ""), "(east, west); name this host's with --site")
+	wantError(t, "only the host", checkSite(&invite.Preview{}, "east"), "a site on every member")
+	wantError(t, "DRBD", checkSite(&invite.Preview{Backends: []invite.Backend{{Storage: "drbd"}}}, "east"), "DRBD")
+	wantError(t, "invalid name", Role{Name: "h2", Site: "a b"}.Validate(), "site")
+}
+
+// TestJoinAtSite checks the site and the virtual IPs of a host that joins through h1 at east.
+func TestJoinAtSite(t *testing.T) {
+	const east, west = "10.77.0.100/24", "10.78.0.100/24"
+	text := []byte("site: east\n" + memberFile)
+	for _, tc := range []struct {
+		site, address, option, atWest string
+		want                          string // the virtual IPs in the file, or part of the error
+	}{
+		{"east", "10.77.0.12", "", west, "[" + east + "]"},
+		{"east", "10.77.0.12", east, west, "[" + east + "]"},
+		{"east", "10.77.0.12", "10.77.0.101", "", "east has the virtual IP " + east},
+		{"west", "10.78.0.11", "10.78.0.100", "", "[" + west + "]"},
+		{"west", "10.78.0.11", "", "", "[]"},
+		{"west", "10.78.0.12", west, west, "[" + west + "]"},
+		{"west", "10.78.0.12", "", west, "west has the virtual IP " + west},
+		{"west", "10.78.0.12", "10.78.0.101/24", west, "west has the virtual IP " + west},
+		{"west", "10.78.0.12", west, west + " 10.78.0.101/24", "join through one of its hosts"},
+		{"west", "10.79.0.12", "", west, "[]"},
+		{"west", "10.77.0.12", "", "", "[]"},
+		{"west", "10.77.0.12", "10.77.0.100/25", "", "belongs to the site east"},
+		{"west", "10.78.0.11", east, "", "one of this host's subnets"},
+		{"west", "10.78.0.11", "10.78.0.11", "", "want an unused address"},
+	} {
+		p := &invite.Preview{
+			Member: "h1", Sites: map[string]string{"h1": "east"}, VIPs: []string{east}, ClientVIPs: []string{east}, VIPSites: map[string]string{east: "east"},
+		}
+		for address := range strings.FieldsSeq(tc.atWest) {
+			p.VIPs, p.VIPSites[address] = append(p.VIPs, address), "west"
+		}
+		ip := netip.MustParseAddr(tc.address)
+		n := newcomer{name: "new", site: tc.site, address: ip, members: []netip.Addr{ip}, networks: []network{{netip.PrefixFrom(ip, 24), "ens3"}}}
+		n.backend, n.agent = Role{Name: n.name}.entry(n.withPortOf(":5432")), mapping{}.with("data_directory", "/ours")
+		if err := n.chooseVIP(p, tc.option); err != nil {
+			wantError(t, fmt.Sprint(tc), err, tc.want)
+			continue
+		}
+		file, err := n.configuration(text, configs.Parse(ConfigFile, text).Config)
+		f := configs.Parse(ConfigFile, []byte(render(joinHeader, file)))
+		if err != nil || len(f.Faults) > 0 {
+			t.Fatalf("%v: %v %v", tc, err, f.Faults)
+		}
+		var addresses []string
+		for _, v := range f.Config.VIP {
+			addresses = append(addresses, v.Address)
+		}
+		if got := fmt.Sprint(addresses); got != tc.want || f.Config.Site != tc.site {
+			t.Errorf("%v: the file has the site %q and the virtual IPs %s, want %q and %s", tc, f.Config.Site, got, tc.site, tc.want)
+		}
+	}
+}
+
+func TestCheckDistance(t *testing.T) {
+	for _, tc := range []struct {
+		state        string
+		milliseconds []time.Duration // results of the attempts; further ones fail
+		want         string
+	}{
+		{"follower", []time.Duration{100}, ""},
+		{"follower", []time.Duration{1000, 300, 40}, ""},
+		{"leader", []time.Duration{150, 120, 130, 140, 150}, "to h3 takes 120ms, which is more than a tenth of watchdog.lease (1s); set that key to at least 2s"},
+		{"lost", []time.Duration{150}, ""},
+		{"follower", nil, ""},
+	} {
+		p := &invite.Preview{Lease: time.Second, Members: []invite.Member{{Name: "h3", State: tc.state}}}
+		left := tc.milliseconds
+		err := checkDistance(t.Context(), p, func(context.Context, string, time.Duration) (took time.Duration, err error) {
+			if len(left) == 0 {
+				return 0, errors.New("no route")
+			}
+			took, left = left[0]*time.Millisecond, left[1:]
+			return took, nil
+		})
+		wantError(t, fmt.Sprint(tc), err, tc.want)
+	}
+}
