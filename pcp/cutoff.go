@@ -36,6 +36,9 @@ type CutOff struct {
 	Fault string `json:"fault,omitempty"`
 	// Awaited lists the members that may have taken over, and that the member waits for before it votes.
 	Awaited []string `json:"awaited,omitempty"`
+	// AwaitedSite is the other of two sites, if this host has booted and no member there has responded since. The wait
+	// then lasts up to 24 hours.
+	AwaitedSite string `json:"awaited_site,omitempty"`
 }
 
 func (c *CutOff) Error() string {
@@ -50,6 +53,9 @@ func (c *CutOff) Describe() (condition, explanation string) {
 	switch {
 	case c.Fault != "":
 		return fmt.Sprintf("%s CANNOT SERVE since %s UTC", c.Member, since), c.Fault + "."
+	case c.AwaitedSite != "":
+		return noMajority, fmt.Sprintf("this host has booted, and waits up to 24 hours for the site %s, which may have taken over. Repair the link. "+
+			"If %[1]s is off and has not taken over, stop pgproxy on the other hosts of this site, including a witness, and run pgproxy takeover on a host with a server.", c.AwaitedSite)
 	case len(c.Awaited) > 0:
 		return noMajority, fmt.Sprintf("it waits up to failover.start_wait for %s, which may have taken over. %s", strings.Join(c.Awaited, " and "), takeoverHint)
 	case c.New && len(c.Others) == 0:
@@ -76,7 +82,7 @@ func (d *Deps) cutOff() *CutOff {
 	}
 	c := &CutOff{Member: d.Member, Since: since, Primary: d.Cluster.State().Primary, New: d.Cluster.State().Epoch == 0, Fault: d.fault()}
 	status := d.Watchdog()
-	c.Awaited = status.Awaited
+	c.Awaited, c.AwaitedSite = status.Awaited, status.AwaitedSite
 	for _, m := range status.Members {
 		c.New = c.New && m.State != stateUnknown // a member of the Raft configuration proves that a cluster exists
 		if m.Name != d.Member && m.State != stateNotMember {

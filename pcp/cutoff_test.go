@@ -5,6 +5,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 )
 
 // TestCutOff checks that a member without a majority marks every response, reports no roles, and rejects
@@ -48,5 +51,19 @@ func TestCutOff(t *testing.T) {
 	}
 	if _, err := c.Kill(t.Context(), "", 9); err == nil || !strings.HasPrefix(err.Error(), "session 9 is not on h1, which cannot query the other members: h1 HAS NO MAJORITY") {
 		t.Errorf("kill: %v", err)
+	}
+}
+
+// TestCutOffNamesAwaitedSite checks that the long wait of a booted host is not described as failover.start_wait.
+func TestCutOffNamesAwaitedSite(t *testing.T) {
+	d := Deps{
+		Member: "h1", Cluster: clustertest.NewLog(cluster.State{Epoch: 1}), LeaseEnd: func() time.Time { return time.Time{} },
+		Watchdog: func() WatchdogStatus { return WatchdogStatus{Awaited: []string{"h3"}, AwaitedSite: "west"} },
+	}
+	got := d.cutOff().Error()
+	for _, want := range []string{"24 hours for the site west", "If west is off", "pgproxy takeover"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got %q, want a text with %q", got, want)
+		}
 	}
 }

@@ -36,7 +36,8 @@ type Node struct {
 
 	Task string `json:"task,omitempty"` // stage of the backend's rebuild, such as "restore" or "replay 40%"
 
-	Was string `json:"was,omitempty"` // last known role, if the responding member has lost its majority
+	Site string `json:"site,omitempty"` // empty in a cluster without sites
+	Was  string `json:"was,omitempty"`  // last known role, if the responding member has lost its majority
 }
 
 // Nodes returns the backends in the order of the configuration.
@@ -47,7 +48,7 @@ func Nodes(s *cluster.State, observed map[string]cluster.Observation) []Node {
 		o, seen := diagnosis.Observed(observed, b)
 		n := Node{
 			Name: b.Name, Address: b.Address, Status: b.Status.String(), Role: b.Role.String(),
-			Weight: b.Weight, Since: b.Since,
+			Weight: b.Weight, Since: b.Since, Site: s.BackendSite(b.Name),
 		}
 		if priority := b.Preference.Priority(); priority != cluster.DefaultPriority {
 			n.FailoverPriority = &priority

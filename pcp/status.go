@@ -27,6 +27,9 @@ type Status struct {
 	// Slots lists the logical slots. Unauthenticated readers get no database or plugin, and "connected" for a consumer.
 	Slots  []Slot  `json:"slots,omitempty"`
 	CutOff *CutOff `json:"cut_off"` // null unless the member has lost its majority
+	// Sites says what the loss of each site would cost. It is absent without sites, a primary or a majority, and if
+	// another tool performs the failovers.
+	Sites []Site `json:"sites,omitempty"`
 }
 
 // Problem is a lasting condition of the cluster. It needs an operator's attention unless Note is true.
@@ -59,7 +62,7 @@ func (d *Deps) status(ctx context.Context, clock func() time.Time) Status {
 	s, membership := source.snapshot(ctx, clock)
 	cut := d.cutOff()
 	s.CutOff = cut != nil
-	findings := diagnosis.Find(s)
+	findings, sites := diagnosis.Find(s), shownSites(s)
 	slots := shownSlots(s.State, s.Reports.SlotCopies(s.State, s.Reports.PrimarySlots(s.State)))
 	if isPublic {
 		for i := range slots {
@@ -75,7 +78,7 @@ func (d *Deps) status(ctx context.Context, clock func() time.Time) Status {
 	}
 	status := Status{
 		Summary: oneLine(Brief(diagnosis.Summary(s, findings))), Problems: []Problem{}, Tasks: make(map[string]string),
-		Nodes: shownNodes(s.State, s.Observations, cut), History: history(s.State), Slots: slots, CutOff: cut,
+		Nodes: shownNodes(s.State, s.Observations, cut), History: history(s.State), Slots: slots, CutOff: cut, Sites: sites,
 	}
 	for _, f := range findings {
 		status.Problems = append(status.Problems, Problem{Kind: f.Kind, Node: f.Backend, Member: f.Member, Since: f.Since, Text: Brief(f.Text), Note: f.Note})
@@ -108,11 +111,13 @@ func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.
 		NoBackends: d.HasNoBackends(), OnlyReads: d.ServesOnlyReads(), Synchronous: d.Synchronous != nil && d.Synchronous(),
 		Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices, Broken: w.Broken, Healthy: w.Healthy,
 	}
+	s.Managed = s.State.FailsOver(d.Managed)
 	if d.FenceError != nil {
 		s.FenceError = d.FenceError()
 	}
 	for _, m := range w.Members {
-		s.Members = append(s.Members, diagnosis.Member{Name: m.Name, Lost: m.State == stateLost})
+		lost := m.State == stateLost
+		s.Members = append(s.Members, diagnosis.Member{Name: m.Name, Lost: lost, Votes: lost || w.present(m.Name)})
 	}
 	return s, w
 }

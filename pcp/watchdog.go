@@ -87,6 +87,7 @@ type Member struct {
 	State   string   `json:"state"` // "leader", "follower", "joining", "lost" or "not a member"; "unknown" without a leader
 	VIP     []string `json:"vip"`   // virtual IPs that the cluster state assigns to the member
 	Witness bool     `json:"witness"`
+	Site    string   `json:"site,omitempty"` // empty in a cluster without sites
 	// Differs describes how the member's configuration file differs from the cluster state, if it does.
 	Differs string `json:"differs"`
 	Version string `json:"version,omitempty"` // pgproxy version of the member; empty if unknown
@@ -132,6 +133,8 @@ type WatchdogStatus struct {
 	Quorum  bool
 	Members []MemberStatus
 	Awaited []string // members that may have taken over, and that a starting member waits for
+	// AwaitedSite is the value of CutOff.AwaitedSite.
+	AwaitedSite string
 	// Links and Interfaces describe the network of this member. They are known even without a leader.
 	Links      []cluster.MemberLink
 	Interfaces []cluster.InterfaceFault
@@ -205,7 +208,7 @@ func (d *Deps) newWatchdog(snapshot diagnosis.Snapshot, status WatchdogStatus, p
 		r := reports[m.Name]
 		w.Members[i] = Member{
 			Name: m.Name, Address: m.Address, State: m.State, VIP: []string{},
-			Witness: m.Witness || r.Witness, Differs: r.Differs, Version: r.Version,
+			Witness: m.Witness || r.Witness, Site: s.MemberSite(m.Name), Differs: r.Differs, Version: r.Version,
 			Links: newLinks(network[m.Name].MemberLinks, network[m.Name].At),
 		}
 		for _, a := range s.Addresses {

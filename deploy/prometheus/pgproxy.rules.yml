@@ -130,6 +130,13 @@ groups:
         annotations:
           summary: "No synchronous standby protects the writes on {{ $labels.backend }}"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
+      - alert: PgproxySiteUnprotected
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="site_unprotected"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "No other site protects the writes on {{ $labels.backend }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyStrictSuspended
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="strict_suspended"}) == 1
         for: 1m
@@ -144,6 +151,27 @@ groups:
         annotations:
           summary: "{{ $labels.member }} could not continue if the other host failed"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/two-hosts.md#fencing
+      - alert: PgproxySiteMajority
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="site_majority"}) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "A site without the primary has the majority of the members"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
+      - alert: PgproxySiteMissing
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="site_missing"}) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} has no site"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
+      - alert: PgproxySitesTooSmall
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="sites_too_small"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "A cluster with sites has only two members"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyKeysDiffer
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="keys_differ"}) == 1
         for: 10m

@@ -23,6 +23,7 @@ type Snapshot struct {
 	Members []Member
 
 	NoBackends  bool // the cluster only manages the members and the virtual IPs
+	Managed     bool // pgproxy performs the failovers
 	OnlyReads   bool // the cluster is a standby cluster, and a standby is up
 	Synchronous bool // the member's configuration enables failover.synchronous
 
@@ -40,6 +41,8 @@ type Snapshot struct {
 type Member struct {
 	Name string
 	Lost bool
+	// Votes is true if the member counts toward the majority. A lost member is assumed to.
+	Votes bool
 }
 
 // Finding is a problem or a note. Several findings can have the same kind, backend and member.
@@ -56,6 +59,7 @@ type Finding struct {
 var rules = []func(*Snapshot) []Finding{
 	recorded, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
+	siteUnprotected, siteMajority, siteMissing, sitesTooSmall,
 	primary, servers, members,
 }
 

@@ -102,6 +102,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "No synchronous standby protects the writes on $backend"},
 	},
 	{
+		Name: "site_unprotected", Public: unchanged,
+		Text:    "no standby at another site confirms commits, so the loss of %s would lose some; bring one back",
+		Meaning: "`failover.synchronous_site` is `other`, but only the primary's [site](sites.md) confirms commits.",
+		Remedy:  "Bring back the link, or a standby at another site.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "No other site protects the writes on $backend"},
+	},
+	{
 		Name:    "strict_suspended",
 		Meaning: "A [takeover](two-hosts.md#taking-over) or a [major upgrade](upgrades.md#postgresql-major-upgrade) has suspended `failover.synchronous: strict`, so commits do not wait for a standby.",
 		Remedy:  "Bring a standby back.",
@@ -113,6 +120,27 @@ var Kinds = []Kind{
 		Meaning: "The members differ in [`watchdog.two_hosts`](two-hosts.md), a fence agent has failed, or one of two members cannot write to its `data_dir`.",
 		Remedy:  "Correct the configuration, or repair the device or the disk.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member could not continue if the other host failed", Runbook: "docs/two-hosts.md#fencing"},
+	},
+	{
+		Name: "site_majority", Public: unchanged,
+		Text:    "the site %s; move the primary or the witness, as docs/sites.md describes",
+		Meaning: "A site without the primary has a majority by itself.",
+		Remedy:  "[Move the primary or the witness](sites.md#move-the-primary-and-the-witness).",
+		Alert:   Alert{Level: "warning", For: "30m", Summary: "A site without the primary has the majority of the members"},
+	},
+	{
+		Name:    "site_missing",
+		Text:    "it has no site, although other members have one; set the key site in its file",
+		Meaning: "Only some members have a `site`.",
+		Remedy:  "[Set it on all members](sites.md#label-a-running-cluster).",
+		Alert:   Alert{Level: "warning", For: "30m", Summary: "$member has no site"},
+	},
+	{
+		Name:    "sites_too_small",
+		Text:    "a cluster with sites needs at least three members; add a host or a witness",
+		Meaning: "A cluster with sites has only two members.",
+		Remedy:  "Add a host or a witness.",
+		Alert:   Alert{Level: "warning", For: "1h", Summary: "A cluster with sites has only two members"},
 	},
 	{
 		Name: "keys_differ", Public: unchanged,

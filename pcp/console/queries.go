@@ -33,6 +33,7 @@ Columns:
   SYNC    whether commits wait for this standby; with failover.synchronous, also since when
   SINCE   time of the last change of status or role
   PRIO    failover_priority, if a server has another one than 1
+  SITE    site, if the cluster has sites
 
 Sessions with synchronous_commit set to off or local never wait for a standby.
 

@@ -34,6 +34,7 @@ type clusterStatus struct {
 	Notes   []statusProblem `json:"notes"`
 	// CutOff is set if the responding member has lost its majority, so the other fields may be stale.
 	CutOff *pcp.CutOff `json:"cut_off"`
+	Sites  []pcp.Site  `json:"sites,omitempty"`
 
 	cluster string // value of --cluster for the commands that status suggests, or empty
 }
@@ -183,7 +184,7 @@ func readStatus(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (clus
 // NewStatus arranges a member's diagnosis as the status command shows it.
 func NewStatus(status pcp.Status) Status {
 	s := clusterStatus{
-		Watchdog: status.Watchdog, Nodes: status.Nodes, Tasks: status.Tasks, CutOff: status.CutOff,
+		Watchdog: status.Watchdog, Nodes: status.Nodes, Tasks: status.Tasks, CutOff: status.CutOff, Sites: status.Sites,
 		Trouble: []statusProblem{}, Notes: []statusProblem{},
 	}
 	for i := range s.Nodes {
@@ -419,11 +420,22 @@ func statusText(s clusterStatus, v view) string {
 	if advice := s.Advice(); advice != "" {
 		text += "\nWhat to do: " + printable(advice)
 	}
-	text += "\n\n" + nodesTable(nodes, v)
+	text += "\n\n" + nodesTable(nodes, v) + siteLines(s.Sites)
 	if len(s.Trouble)+len(s.Notes)+len(s.Watchdog.Hints) > 0 {
 		text += "\n" + problemLines(s)
 	}
 	return text
+}
+
+// siteLines says what the loss of each site would cost.
+func siteLines(sites []pcp.Site) (text string) {
+	for _, s := range sites {
+		text += "\n" + printable(fmt.Sprintf("The loss of %s (%s) would cost %s", s.Name, strings.Join(s.Members, ", "), s.Text))
+	}
+	if text == "" {
+		return ""
+	}
+	return text + "\n"
 }
 
 func problemLines(s clusterStatus) string {

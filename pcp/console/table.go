@@ -171,7 +171,19 @@ func nodesTable(nodes []pcp.Node, v view) string {
 			rows[i] = append(rows[i], strconv.Itoa(*cmp.Or(n.FailoverPriority, new(1))))
 		}
 	}
-	return v.table(columns, rows)
+	return v.table(withSites(columns, rows, func(i int) string { return nodes[i].Site }))
+}
+
+// withSites adds the last column SITE if a row has a site.
+func withSites(columns []column, rows [][]string, site func(row int) string) ([]column, [][]string) {
+	extended, needed := make([][]string, len(rows)), false
+	for i, row := range rows {
+		extended[i], needed = append(slices.Clone(row), orDash(site(i))), needed || site(i) != ""
+	}
+	if !needed {
+		return columns, rows
+	}
+	return append(columns, column{name: "SITE", minWidth: 6}), extended
 }
 
 // syncState returns the SYNC column: the standby's sync_state, followed by its start time if known.
@@ -219,7 +231,7 @@ func watchdogTable(w pcp.Watchdog, v view) string {
 		}
 		rows[i] = []string{m.Name, orDash(m.Address), m.State, kind, orDash(strings.Join(m.VIP, " ")), configuration, orDash(m.Version)}
 	}
-	return text + v.table(columns, rows) + linksTable(w.Members, v)
+	return text + v.table(withSites(columns, rows, func(i int) string { return w.Members[i].Site })) + linksTable(w.Members, v)
 }
 
 // linksTable lists the links between the members. It returns "" if every member has one address and all links

@@ -20,6 +20,10 @@ var (
 		"WAL that the primary keeps for the logical slot.", []string{"slot"}, nil)
 	slotCopiesMetric = prometheus.NewDesc("pgproxy_logical_slot_ready_copies",
 		"Number of servers that have a ready copy of the logical slot.", []string{"slot"}, nil)
+	siteMetric = prometheus.NewDesc("pgproxy_site_info",
+		"1 for each member and each server of a cluster with sites, labeled by its site.", []string{"site", "member", "backend"}, nil)
+	siteLossMetric = prometheus.NewDesc("pgproxy_site_loss",
+		"1 for what the loss of the site would cost now (nothing, command or commits), and 0 for the other costs.", []string{"site", "cost"}, nil)
 )
 
 // Collector returns the metrics that mirror pgproxy status. Each scrape queries the leader, so the collector
@@ -35,6 +39,8 @@ func (statusCollector) Describe(all chan<- *prometheus.Desc) {
 	all <- slotActiveMetric
 	all <- slotRetainedMetric
 	all <- slotCopiesMetric
+	all <- siteMetric
+	all <- siteLossMetric
 }
 
 // Collect implements prometheus.Collector.
@@ -59,6 +65,29 @@ func (c statusCollector) Collect(all chan<- prometheus.Metric) {
 			all <- prometheus.MustNewConstMetric(slotActiveMetric, prometheus.GaugeValue, gauge(s.Consumer != ""), s.Name)
 			all <- prometheus.MustNewConstMetric(slotRetainedMetric, prometheus.GaugeValue, float64(s.RetainedBytes), s.Name)
 			all <- prometheus.MustNewConstMetric(slotCopiesMetric, prometheus.GaugeValue, float64(len(s.Copies)), s.Name)
+		}
+	}
+	collectSites(all, status)
+}
+
+func collectSites(all chan<- prometheus.Metric, status pcp.Status) {
+	sites := make(map[string]string) // A member that is being replaced can be listed twice.
+	for _, m := range status.Watchdog.Members {
+		sites[m.Name] = m.Site
+	}
+	for member, site := range sites {
+		if site != "" {
+			all <- prometheus.MustNewConstMetric(siteMetric, prometheus.GaugeValue, 1, site, member, "")
+		}
+	}
+	for _, n := range status.Nodes {
+		if n.Site != "" {
+			all <- prometheus.MustNewConstMetric(siteMetric, prometheus.GaugeValue, 1, n.Site, "", n.Name)
+		}
+	}
+	for _, s := range status.Sites {
+		for _, cost := range pcp.SiteLosses() {
+			all <- prometheus.MustNewConstMetric(siteLossMetric, prometheus.GaugeValue, gauge(s.Loss == cost), s.Name, cost)
 		}
 	}
 }

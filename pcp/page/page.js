@@ -106,6 +106,10 @@ function verdict() {
   if (cut && cut.fault) {
     return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} cannot serve clients.`, go: others, text: sentence(cut.fault), act: `Run pgproxy status on ${member}.`};
   }
+  if (cut && cut.awaited_site) {
+    return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} is waiting for the site ${cut.awaited_site}.`, go: [],
+      text: 'This host has booted, and that site may have taken over. The wait lasts up to 24 hours.', act: `Repair the link, or run pgproxy status on ${member}.`};
+  }
   if (cut) {
     return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} is cut off: it has no majority.`, go: others,
       text: cut.primary ? `The last known primary is ${cut.primary}, but another server may have been promoted.` :
@@ -204,7 +208,7 @@ function memberCard(m) {
   const [text, kind] = m.state === 'lost' ? ['no contact', 'bad'] : cut ? ['no majority', 'bad'] : m.state === 'unknown' ? ['state unknown'] :
     m.state !== 'leader' && m.state !== 'follower' ? [m.state] : m.differs ? ['config differs', 'warn'] : m.vip.length ? ['has virtual IP'] : m.witness ? ['votes only'] : ['ready'];
   return ['n v ' + (m.state === 'lost' || m.state === 'unknown' ? 'out' : cut ? 'hurt' : ''),
-    ['div', ['b', m.name], m.state === 'leader' && ['.tag.l', 'leader']], ['div.d' + (kind ? '.' + kind : ''), text]];
+    ['div', ['b', m.name], m.site && ['.q', m.site], m.state === 'leader' && ['.tag.l', 'leader']], ['div.d' + (kind ? '.' + kind : ''), text]];
 }
 
 function serverCard(n) {
@@ -220,7 +224,7 @@ function serverCard(n) {
   else if (isPrimary) detail = (innerWidth <= 860 ? 'since ' : 'primary since ') + when(seconds(state.status.change ? state.status.change.at : n.since));
   else if (up) detail = (n.lag_seconds == null ? 'lag unknown' : n.lag_seconds.toFixed(1) + ' s behind') + (n.sync_state ? ', ' + n.sync_state : '');
   return ['n v ' + (next ? 'next' : down ? 'hurt' : isPrimary ? 'main' : up ? '' : 'out'),
-    ['div', sign, ['b', n.name], ['.sr', n.status], isPrimary ? ['.tag.p', 'primary'] : n.role !== 'unknown' && !down && ['.tag', n.role]],
+    ['div', sign, ['b', n.name], n.site && ['.q', n.site], ['.sr', n.status], isPrimary ? ['.tag.p', 'primary'] : n.role !== 'unknown' && !down && ['.tag', n.role]],
     detail == null ? ['div.d.g', task.replace(percent[0], '').trim(), ['progress', {value: percent[1] / 100, max: 1, 'aria-label': task}]]
       : ['div.d', {title: detail}, [down ? '.bad' : 'span', detail]]];
 }
@@ -457,6 +461,10 @@ function drawEvents() {
     [when(seconds(c.at))], [['b', c.to], ['small', c.from ? c.kind + (c.reason ? ': ' + c.reason : '') : 'detected as the primary']], [c.from ? c.no_writes_seconds.toFixed(1) + ' s' : '–'],
     !c.from ? ['–'] : !c.lost ? ['unknown'] : c.lost.transactions ? [['span', c.lost.transactions + ' tx'], ['small', size(c.lost.bytes)]] : ['nothing'],
   ]), ['The primary has not changed yet.']);
+  $('#sites').hidden = !state.status.sites;
+  table($('#sites table'), [['Site', ''], ['Members', ''], ['Its loss would cost', '.w']], (state.status.sites || []).map(s => [
+    [['b', s.name]], [s.members.join(', ')], [[{nothing: 'span.ok', command: 'span.warn', commits: 'span.bad'}[s.loss], s.text]],
+  ]), []);
   $('#slots').hidden = !state.slots;
   table($('#slots table'), [['Slot', '.w'], ['State', ''], ['Consumer', ''], ['Retained WAL', '.r'], ['Ready copies', '']], (state.slots || []).map(s => [
     [['b', s.name], s.database && ['small', s.database]], [[{ready: 'span.ok', 'not ready': 'span.warn', lost: 'span.bad'}[s.state] || 'span', s.state]],

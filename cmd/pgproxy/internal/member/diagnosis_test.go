@@ -56,6 +56,16 @@ var provoke = map[string]func(*situation){
 	"keys_differ": func(s *situation) {
 		s.h1.Keys, s.h2.Keys = map[string]string{"watchdog.lease": "1s"}, map[string]string{"watchdog.lease": "3s"}
 	},
+	"site_unprotected": func(s *situation) {
+		s.deps.Managed, s.state.Sites = true, map[string]string{"h1": "east", "h2": "east", "w": "west"}
+		s.state.Guarantee = &cluster.Guarantee{Rule: cluster.SyncRule{OtherSite: true}, Standbys: []cluster.GuaranteedBy{{Backend: "h2"}}}
+	},
+	"site_majority": func(s *situation) {
+		s.deps.Managed, s.state.Sites = true, map[string]string{"h1": "east", "h2": "west", "w": "west"}
+		s.membership.Members = append(s.membership.Members, pcp.MemberStatus{Name: "w", State: "follower"})
+	},
+	"sites_too_small":           func(s *situation) { s.state.Sites = map[string]string{"h1": "east", "h2": "west"} },
+	"site_missing":              func(s *situation) { s.h1.Site = "east" },
 	"synchronous_not_in_effect": func(s *situation) { s.deps.Synchronous = func() bool { return true } },
 	"member_lost":               func(s *situation) { s.membership.Members[1].State = "lost" },
 	"agent":                     func(s *situation) { s.h2.Local.Trouble = mark },
