@@ -45,6 +45,8 @@ type memberInfo struct {
 	Health   takeover.Health    `json:"health,omitzero"`
 	Starting bool               `json:"starting,omitempty"` // the member does not vote yet
 	Rivals   []string           `json:"rivals,omitempty"`   // members of the other part of a split cluster
+
+	IdleWitness bool `json:"idle_witness,omitempty"` // the member is a witness without a lease
 }
 
 // joinRequest asks the leader to accept a new Raft server ID for an existing member.
@@ -65,6 +67,7 @@ func (w *Watchdog) info() (memberInfo, error) {
 	}
 	h.Boot, h.TwoHosts, h.Timers, h.Health = w.bootID, w.cfg.twoHosts(), w.cfg.partnerTimers(), w.health()
 	h.Starting, h.Rivals = !w.peers.mayVote(), valueOf(&w.peers.rivals)
+	h.IdleWitness = w.deps.Witness && !time.Now().Before(w.LeaseEnd())
 	if w.Split() != "" {
 		h.Leader = "" // no member may join this cluster, or rely on it to postpone fencing
 	}
@@ -542,6 +545,9 @@ func (l *leadership) remove(ctx context.Context, name string) error {
 	if !l.majorityWithout(ctx, name) {
 		return fmt.Errorf("the members other than %s would have no majority; start the missing members, or remove those first; nothing was changed", name)
 	}
+	if name == l.w.deps.Name && l.w.deps.Witness && l.resign(ctx) {
+		return ErrNotLeader // the caller repeats its request at the new leader
+	}
 	// This comes first, because a leader that has removed itself can record nothing.
 	if l.w.State().PublishesHosts() {
 		if err := l.recordHost(ctx, cluster.Host{Name: name, Removed: true}); err != nil {
@@ -561,6 +567,17 @@ func (l *leadership) remove(ctx context.Context, name string) error {
 	l.w.log.Info("watchdog: member removed", "member", name)
 	l.w.reportsChanged.Notify()
 	return nil
+}
+
+// resign transfers the leadership, and reports whether that has worked. A leader that removes itself instead leaves the
+// others without leases until their election timeouts have passed.
+func (l *leadership) resign(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
+	defer cancel()
+	if err := l.w.Transfer(ctx); err != nil {
+		l.w.log.Warn("watchdog: leadership transfer failed", "err", err)
+	}
+	return !l.n.leads(l.term)
 }
 
 // majorityWithout reports whether a majority of the voters other than the named member responds, and can store

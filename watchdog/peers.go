@@ -37,8 +37,7 @@ var errNotVoting = errors.New("this member is still asking the others whether on
 type peers struct {
 	voting     chan struct{} // closed when this member may vote
 	votingOnce sync.Once
-	// awaited lists the members whose response this member needs before it votes.
-	awaited atomic.Pointer[[]string]
+	awaited    atomic.Pointer[awaited] // nil unless this member waits before it votes
 	// rivals lists the members whose cluster has run at the same time as this one. It survives a restart, so
 	// that only an operator ends a split.
 	rivals atomic.Pointer[[]string]
@@ -46,6 +45,12 @@ type peers struct {
 	relayed atomic.Pointer[[]string]
 	// successor is the ID of the cluster that this member has left its own for.
 	successor atomic.Pointer[string]
+}
+
+// awaited describes the responses that a starting member waits for.
+type awaited struct {
+	members []string
+	site    string // see takeover.Start.SilentSite
 }
 
 func (p *peers) beginVoting() {
@@ -184,12 +189,12 @@ func (w *Watchdog) watchIdentities(ctx context.Context) {
 	if w.cfg.standalone() {
 		return
 	}
-	n, began := w.node.Load(), time.Now()
+	n, began, booted := w.node.Load(), time.Now(), w.hostBooted()
 	answers := map[string]takeover.Answer{}
 	for ctx.Err() == nil {
 		others := w.discoverMembers(ctx, helloRequest{})
 		for name, h := range others {
-			answers[name] = takeover.Answer{Relation: w.relation(n, h), Voting: !h.Starting}
+			answers[name] = takeover.Answer{Relation: w.relation(n, h), Voting: !h.Starting, IdleWitness: h.IdleWitness}
 			if answers[name].Relation == takeover.Superseded {
 				w.requestRestart(ctx, w.leaveFor(name, h.Cluster))
 				return
@@ -201,7 +206,7 @@ func (w *Watchdog) watchIdentities(ctx context.Context) {
 		wait := identityInterval
 		if !w.peers.mayVote() && ctx.Err() == nil {
 			wait = discoverInterval
-			w.considerVoting(n, answers, time.Since(began))
+			w.considerVoting(n, answers, booted, time.Since(began))
 		}
 		select {
 		case <-ctx.Done():
@@ -211,7 +216,7 @@ func (w *Watchdog) watchIdentities(ctx context.Context) {
 }
 
 // considerVoting lets a starting member vote if the answers allow it.
-func (w *Watchdog) considerVoting(n *node, answers map[string]takeover.Answer, waited time.Duration) {
+func (w *Watchdog) considerVoting(n *node, answers map[string]takeover.Answer, booted bool, waited time.Duration) {
 	candidates := slices.DeleteFunc(n.others(), func(name string) bool {
 		m := w.config().member(name)
 		if m == nil {
@@ -219,10 +224,11 @@ func (w *Watchdog) considerVoting(n *node, answers map[string]takeover.Answer, w
 		}
 		return m.Witness
 	})
-	awaited := takeover.Unanswered(candidates, answers)
-	if !takeover.MayVote(candidates, answers, waited, w.deps.StartWait) {
-		if w.peers.awaited.Swap(&awaited) == nil {
-			w.log.Info("watchdog: waiting for members that may have taken over", "members", awaited, "limit", w.deps.StartWait)
+	start := takeover.Start{Member: w.deps.Name, Candidates: candidates, Answers: answers, State: w.LastKnownState(), Booted: booted, Wait: w.deps.StartWait}
+	if !start.MayVote(waited) {
+		now := &awaited{start.Unanswered(), start.SilentSite()}
+		if before := w.peers.awaited.Swap(now); before == nil || before.site != now.site {
+			w.log.Info("watchdog: waiting for members that may have taken over", "members", now.members, "limit", start.Limit())
 		}
 		return
 	}

@@ -18,6 +18,9 @@ type Status struct {
 	Members []MemberStatus `json:"members"`
 	// Awaited lists the members that may have taken over, and that this member waits for before it votes.
 	Awaited []string `json:"awaited,omitempty"`
+	// AwaitedSite is the other of two sites, if none of its members has responded since this host booted. The wait then
+	// lasts 24 hours instead of failover.start_wait.
+	AwaitedSite string `json:"awaited_site,omitempty"`
 }
 
 // MemberStatus describes one member in a Status.
@@ -76,7 +79,8 @@ func (l *leadership) status() Status {
 // status builds a Status from the servers in the Raft configuration and the members that appear only in the
 // configuration file.
 func (w *Watchdog) status(n *node, leader string, state func(id string) MemberState) Status {
-	s := Status{Leader: leader, Term: n.raft.CurrentTerm(), Quorum: leader != "" && w.Split() == "", Awaited: valueOf(&w.peers.awaited)}
+	awaited := valueOf(&w.peers.awaited)
+	s := Status{Leader: leader, Term: n.raft.CurrentTerm(), Quorum: leader != "" && w.Split() == "", Awaited: awaited.members, AwaitedSite: awaited.site}
 	listed := map[string]bool{}
 	for _, server := range n.servers() {
 		name := w.memberOf(string(server.ID))

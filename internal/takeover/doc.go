@@ -3,7 +3,7 @@
 //
 // A takeover gives the cluster a new ID and leaves one voter. [Situation.Loss] determines whether it needs an
 // operator's acceptance of lost commits, and [Situation.Compare] whether another server has them (S10).
-// [MayVote] and [Meet] determine what a member does when it starts,
+// [Start.MayVote] and [Meet] determine what a member does when it starts,
 // and when it meets a member with another cluster ID (S11). [Situation.Next] and [MayHandBack] determine what
 // one of two members does by itself (S12).
 package takeover

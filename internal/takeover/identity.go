@@ -90,31 +90,3 @@ func Needed(voters []string) []string {
 	}
 	return voters
 }
-
-// Answer is another member's response to a starting member.
-type Answer struct {
-	Relation Relation
-	Voting   bool // the other member has finished its own start
-}
-
-// MayVote reports whether a member that has asked the others for the given time may begin to vote. candidates
-// are the other members that could have taken over. A voting member of the same cluster ends the wait early: it
-// has either been running all along, which rules out a takeover, or has already waited.
-func MayVote(candidates []string, answers map[string]Answer, waited, startWait time.Duration) bool {
-	vouched := false
-	for _, a := range answers {
-		if a.Relation == Superseded {
-			return false
-		}
-		vouched = vouched || a.Relation == Same && a.Voting
-	}
-	return vouched || waited >= startWait || len(Unanswered(candidates, answers)) == 0
-}
-
-// Unanswered returns the candidates that have no entry in answers.
-func Unanswered(candidates []string, answers map[string]Answer) []string {
-	return slices.DeleteFunc(slices.Clone(candidates), func(name string) bool {
-		_, ok := answers[name]
-		return ok
-	})
-}

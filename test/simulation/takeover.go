@@ -23,6 +23,8 @@ type mistake string
 const (
 	noMistake            mistake = ""
 	voteWithoutAsking    mistake = "a starting member votes without asking"
+	idleWitnessVouches   mistake = "a witness without a lease ends the wait of a booted site"
+	shortWaitForSite     mistake = "a booted site waits only start_wait for the other"
 	ignoreSplit          mistake = "two clusters that meet keep writing"
 	alwaysRejoin         mistake = "a member of an older cluster always rejoins"
 	neverRejoin          mistake = "a lost host never rejoins"
@@ -77,6 +79,7 @@ type siteHost struct {
 	data      big.Int
 
 	up, voting, paired bool
+	booted             bool // the member has not voted since the host had power
 	started            time.Duration
 	ailment            ailment
 	watch              takeover.Watch
@@ -106,6 +109,9 @@ func newSite(seed uint64, m mistake) *site {
 		Guarantee: &cluster.Guarantee{
 			Rule: cluster.SyncRule{Strict: s.rng.IntN(2) == 0 && !s.singleFault, Standbys: 1}, Num: 1, InForce: true, Standbys: []cluster.GuaranteedBy{{Backend: "h2"}},
 		},
+	}
+	if len(names) == 3 && seed%2 == 1 {
+		state.Sites = map[string]string{"h1": "east", "w": "east", "h2": "west"}
 	}
 	for _, name := range names {
 		s.hosts = append(s.hosts, &siteHost{
@@ -156,7 +162,7 @@ func (s *site) disturb(h *siteHost) {
 	case !h.up:
 		h.up, h.voting, h.paired, h.started, h.ailment, h.answers = true, false, false, s.now, healthy, map[string]takeover.Answer{}
 	case n < 2:
-		h.up = false
+		h.up, h.booted = false, true
 	case n < 3:
 		s.stopInOrder(h)
 	case n < 5:
@@ -187,10 +193,13 @@ func (s *site) orderTakeover(h *siteHost) {
 		return
 	}
 	for _, o := range s.hosts {
-		if o != h && o.up && s.careless {
+		switch {
+		case o == h:
+		case o.name == "w" && o.up && o.state.HasSites(): // the witness may outlast the servers of its site
+		case o.up && s.careless:
 			s.excused = true
-		} else if o != h {
-			o.up = false
+		default:
+			o.up, o.booted = false, true
 		}
 	}
 	v := s.situation(h)
@@ -231,7 +240,7 @@ func (s *site) takeOver(h *siteHost, t cluster.Takeover) {
 	}
 	h.siteLog = siteLog{cluster: t.To, index: h.index + 1, state: &next, voters: []string{h.name}}
 	h.watch = takeover.Watch{}
-	h.applied, h.voting, h.split, h.lastEntry = h.state, true, false, s.now
+	h.applied, h.voting, h.booted, h.split, h.lastEntry = h.state, true, false, false, s.now
 }
 
 // identity returns what h tells other members. The members of one cluster are assumed to agree on the time, so
@@ -271,7 +280,7 @@ func (s *site) meet(h *siteHost) {
 		case relation == takeover.Superseded && s.mistake == neverRejoin:
 			relation = takeover.Split
 		}
-		h.answers[o.name] = takeover.Answer{Relation: relation, Voting: o.voting}
+		h.answers[o.name] = takeover.Answer{Relation: relation, Voting: o.voting, IdleWitness: o.name == "w" && !s.leased(o) && s.mistake != idleWitnessVouches}
 		if relation == takeover.Superseded {
 			s.rejoin(h, o)
 			return
@@ -292,7 +301,16 @@ func (s *site) meet(h *siteHost) {
 func (s *site) considerVoting(h *siteHost) {
 	candidates := slices.DeleteFunc([]string{"h1", "h2"}, func(name string) bool { return name == h.name })
 	waited := s.now - h.started
-	h.voting = s.mistake == voteWithoutAsking || takeover.MayVote(candidates, h.answers, waited, siteStartWait)
+	start := takeover.Start{Member: h.name, Candidates: candidates, Answers: h.answers, State: h.state, Booted: h.booted, Wait: siteStartWait}
+	h.voting = s.mistake == voteWithoutAsking || start.MayVote(waited) || s.mistake == shortWaitForSite && waited >= siteStartWait
+	_, heardWest := h.answers["h2"]
+	awaitsWest := h.booted && h.state.MemberSite(h.name) == "east" && !heardWest
+	if h.booted = h.booted && !h.voting; awaitsWest {
+		if waited == siteStartWait && !h.voting {
+			s.count["site awaited"]++
+		}
+		return
+	}
 	// The old cluster can resume if the host that took over stays unreachable for start_wait. Two voters cannot
 	// if that host is one of them.
 	if waited >= siteStartWait && slices.ContainsFunc(s.hosts, func(o *siteHost) bool {
@@ -300,6 +318,11 @@ func (s *site) considerVoting(h *siteHost) {
 	}) {
 		s.excused = true
 	}
+}
+
+// leased reports whether h belongs to a majority.
+func (s *site) leased(h *siteHost) bool {
+	return slices.ContainsFunc(s.hosts, func(leader *siteHost) bool { return slices.Contains(s.majority(leader), h) })
 }
 
 // rejoin makes h discard its cluster in favor of that of o.
@@ -314,5 +337,5 @@ func (s *site) rejoin(h, o *siteHost) {
 	if only := new(big.Int).And(&h.data, &s.acked); only.AndNot(only, kept).Sign() != 0 {
 		s.fail("%s discards acknowledged commits without an operator when it meets %s", h.name, o.name)
 	}
-	h.siteLog, h.paired, h.voting, h.split = siteLog{state: &cluster.State{}}, false, true, false
+	h.siteLog, h.paired, h.voting, h.booted, h.split = siteLog{state: &cluster.State{}}, false, true, false, false
 }

@@ -25,7 +25,7 @@ func TestTakeoverSchedules(t *testing.T) {
 		}
 	}
 	t.Log(count)
-	for _, kind := range []string{"loss accepted", "takeover without loss", "rejoin", "split", "handed back", "continue", "fence"} {
+	for _, kind := range []string{"loss accepted", "takeover without loss", "rejoin", "split", "handed back", "continue", "fence", "site awaited"} {
 		if count[kind] == 0 {
 			t.Errorf("no run has the event %q", kind)
 		}
@@ -38,6 +38,7 @@ func TestTakeoverMistakes(t *testing.T) {
 		voteWithoutAsking, ignoreSplit, alwaysRejoin, neverRejoin, compareClocks, trustOwnLog, ignoreContinuation, ignoreMajority, appliedEntriesOnly,
 		primaryHandsBack, standbyContinues, continueAfterStart, fenceAfterStart, fenceWithoutDelay, continueUnconfirmed,
 		delayBeforeDevice, brokenHostFences, fenceOverloaded, fenceWorkingPrimary, overloadedHostFences, unpluggedHostFences,
+		idleWitnessVouches, shortWaitForSite,
 	} {
 		t.Run(string(m), func(t *testing.T) {
 			for seed := range uint64(5000) {

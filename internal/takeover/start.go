@@ -1,0 +1,77 @@
+package takeover
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// SiteWait is how long a member on a booted host waits for the other of two sites. An operator is expected to take
+// over there if this site is lost, and power often returns long before the link does.
+const SiteWait = 24 * time.Hour
+
+// Answer is another member's response to a starting member.
+type Answer struct {
+	Relation Relation
+	Voting   bool // the other member has finished its own start
+	// IdleWitness is true if the other member is a witness without a lease.
+	IdleWitness bool
+}
+
+// Start is the knowledge of a member that does not vote yet (S11).
+type Start struct {
+	Member     string
+	Candidates []string          // the other members that could have taken over
+	Answers    map[string]Answer // by member name
+	State      *cluster.State    // result of the member's Raft log
+	Booted     bool              // the member has not voted since its host booted
+	Wait       time.Duration     // failover.start_wait
+}
+
+// MayVote reports whether the member may begin to vote after it has asked the others for the given time. A voting
+// member of the same cluster ends the wait early: it has either been running all along, which rules out a takeover,
+// or has already waited. With sites, that does not hold for a witness without a lease, which may have outlasted the
+// servers of its site behind a broken link.
+func (s Start) MayVote(waited time.Duration) bool {
+	vouched := false
+	for _, a := range s.Answers {
+		if a.Relation == Superseded {
+			return false
+		}
+		vouched = vouched || a.Relation == Same && a.Voting && !(a.IdleWitness && s.Booted && s.State.HasSites())
+	}
+	return vouched || waited >= s.Limit() || len(s.Unanswered()) == 0
+}
+
+// Limit returns the time after which the member votes without the missing responses.
+func (s Start) Limit() time.Duration {
+	if s.SilentSite() != "" {
+		return max(s.Wait, SiteWait)
+	}
+	return s.Wait
+}
+
+// SilentSite returns the other of exactly two sites if the member has to wait for it, and "" otherwise. One response
+// from that site shows that the link works, so a missing host there delays the start no more than without sites.
+func (s Start) SilentSite() string {
+	own, sites := s.State.MemberSite(s.Member), s.State.SiteNames()
+	if !s.Booted || own == "" || len(sites) != 2 {
+		return ""
+	}
+	other := sites[1-slices.Index(sites, own)]
+	there := func(member string) bool { return s.State.MemberSite(member) == other }
+	if !slices.ContainsFunc(s.Candidates, there) || slices.ContainsFunc(slices.Collect(maps.Keys(s.Answers)), there) {
+		return ""
+	}
+	return other
+}
+
+// Unanswered returns the candidates that have not responded.
+func (s Start) Unanswered() []string {
+	return slices.DeleteFunc(slices.Clone(s.Candidates), func(name string) bool {
+		_, ok := s.Answers[name]
+		return ok
+	})
+}
