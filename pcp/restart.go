@@ -173,6 +173,7 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	mismatches := func(name string) int { return agentReport(reports, state.Backend(name).Agent, name).Mismatches() }
 	for _, s := range servers {
 		s.differs = mismatches(s.name) > mismatches(state.Primary)
+		s.remote = state.OtherSite(s.name, state.Primary)
 		s.loses = slotNames(cluster.LostBy(slots, s.name))
 		run.started[s.name], run.rejected[s.name] = s.Started, len(s.Rejected)
 		if s.due = len(s.Pending) > 0; s.due {
@@ -203,7 +204,9 @@ func (run *restartRun) describeLastStep(ctx context.Context, steps []RestartStep
 			return run.s.deps.switchoverChanges(ctx, step.To, true)
 		case restartPrimary:
 			for _, s := range servers[1:] {
-				if name := s.lacksPending(servers[0]); name != "" {
+				if s.remote {
+					notes = append(notes, s.name+" is not promoted, because it is at another site")
+				} else if name := s.lacksPending(servers[0]); name != "" {
 					notes = append(notes, fmt.Sprintf("%s is not promoted, because it is not known to have the new value of %s", s.name, name))
 				} else if s.differs {
 					notes = append(notes, s.name+" is not promoted, because its host does not match the databases; see pgproxy status")

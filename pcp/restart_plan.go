@@ -43,6 +43,7 @@ type restartServer struct {
 	priority int    // failover_priority, or 0 if the server should not become the primary
 	due      bool   // true if the server has to be restarted
 	differs  bool   // the server's host matches the databases less well than the primary's
+	remote   bool   // the server is at another site than the primary
 	loses    string // names of the logical slots that a switchover to the server would lose
 }
 
@@ -102,16 +103,16 @@ func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartS
 	return append(before, after...), nil
 }
 
-// switchoverTarget returns the standby with the highest priority that has the primary's pending values and logical
-// slots, and that all other servers can follow after their restarts. It returns nil if there is none, or if a standby
-// has to wait for the primary to lower a limit.
+// switchoverTarget returns the standby with the highest priority that is at the primary's site, has its pending values
+// and logical slots, and that all other servers can follow after their restarts. It returns nil if there is none, or if
+// a standby has to wait for the primary to lower a limit.
 func switchoverTarget(primary *restartServer, standbys []*restartServer) *restartServer {
 	if slices.ContainsFunc(standbys, func(s *restartServer) bool { return s.below(configured, primary, running) >= 0 }) {
 		return nil
 	}
 	all := append([]*restartServer{primary}, standbys...)
 	for _, target := range slices.SortedStableFunc(slices.Values(standbys), func(a, b *restartServer) int { return cmp.Compare(b.priority, a.priority) }) {
-		if target.priority > 0 && target.loses == "" && !target.differs && target.lacksPending(primary) == "" && !slices.ContainsFunc(all, func(s *restartServer) bool { return s.below(configured, target, configured) >= 0 }) {
+		if target.priority > 0 && target.loses == "" && !target.differs && !target.remote && target.lacksPending(primary) == "" && !slices.ContainsFunc(all, func(s *restartServer) bool { return s.below(configured, target, configured) >= 0 }) {
 			return target
 		}
 	}

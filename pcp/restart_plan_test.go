@@ -177,3 +177,17 @@ func TestRestartAvoidsHostThatDiffers(t *testing.T) {
 		}
 	}
 }
+
+// TestRestartStaysAtTheSite checks that a rolling restart promotes no standby at another site.
+func TestRestartStaysAtTheSite(t *testing.T) {
+	for remote, want := range map[bool]RestartStep{
+		false: {Action: restartSwitchover, Node: "h1", To: "h3"},
+		true:  {Action: restartPrimary, Node: "h1"},
+	} {
+		standbys := []*restartServer{{name: "h2", priority: 2, remote: true}, {name: "h3", priority: 1, remote: remote}}
+		got, err := orderRestart(&restartServer{name: "h1", priority: 1, due: true}, standbys)
+		if err != nil || !slices.Equal(got, []RestartStep{want}) {
+			t.Errorf("h3 is remote too: %t; the steps are %v, %v; want %v", remote, got, err, want)
+		}
+	}
+}

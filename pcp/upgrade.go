@@ -273,25 +273,34 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 		}
 	}
 	reports, err := d.reports(ctx)
-	priority := func(name string) int {
-		b := state.Backend(name)
-		if l := agentReport(reports, b.Agent, name); l == nil || l.Delayed {
-			return 0
-		}
-		return b.Preference.Priority()
-	}
-	// With synchronous replication, only a standby that may confirm commits restores failover.
-	confirms := func(name string) int {
-		if priority(name) == 0 || state.Guarantee != nil && state.Backend(name).Preference.Async {
-			return 0
-		}
-		return 1
-	}
-	slices.SortStableFunc(plan.Standbys, func(a, b string) int { return cmp.Or(confirms(b)-confirms(a), priority(b)-priority(a)) })
-	if err == nil && priority(plan.Standbys[0]) == 0 {
-		err = conflict("a rollback needs a standby that may be promoted and is not delayed")
+	if err == nil {
+		err = rankForRollback(plan.Standbys, state, reports)
 	}
 	return plan, err
+}
+
+// rankForRollback moves the standby that a rollback should promote to the front. That one is also rebuilt first.
+func rankForRollback(standbys []string, state *cluster.State, reports cluster.Reports) error {
+	rank := func(name string) []int {
+		b := state.Backend(name)
+		if l := agentReport(reports, b.Agent, name); l == nil || l.Delayed || !b.Preference.Promotable() {
+			return nil
+		}
+		confirms, near := 0, 0
+		// With synchronous replication, only a standby that may confirm commits restores failover.
+		if state.Guarantee == nil || !b.Preference.Async {
+			confirms = 1
+		}
+		if state.SameSite(name, state.Primary) {
+			near = 1
+		}
+		return []int{confirms, near, b.Preference.Priority()}
+	}
+	slices.SortStableFunc(standbys, func(a, b string) int { return slices.Compare(rank(b), rank(a)) })
+	if rank(standbys[0]) == nil {
+		return conflict("a rollback needs a standby that may be promoted and is not delayed")
+	}
+	return nil
 }
 
 // rehearse waits for the rehearsals on all hosts, and completes the plan with their results.

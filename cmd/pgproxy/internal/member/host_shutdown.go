@@ -196,7 +196,7 @@ func (m *member) chooseStandby(ctx context.Context, s *cluster.State, members wa
 		return s.UpStandby(b.Name) == nil || b.Rebuild || !b.Preference.Promotable() || !observed[b.Name].Streaming ||
 			!connected(members, b.Agent) || r.Leaving || r.Fault != "" || r.Local == nil || r.Local.Delayed || r.Local.Storage != ""
 	})
-	sortStandbys(ready, reports, observed)
+	sortStandbys(ready, s, reports, observed)
 	slots, err := m.logicalSlots(ctx)
 	if err != nil {
 		return "", err
@@ -212,11 +212,13 @@ func (m *member) chooseStandby(ctx context.Context, s *cluster.State, members wa
 	return "", err
 }
 
-// sortStandbys puts the best standby first. A host that matches the databases counts most, then a high priority, and
-// then little lag.
-func sortStandbys(all []cluster.Backend, reports cluster.Reports, observed map[string]cluster.Observation) {
+// sortStandbys puts the best standby first. A host that matches the databases counts most, then the primary's site,
+// then a high priority, and then little lag.
+func sortStandbys(all []cluster.Backend, s *cluster.State, reports cluster.Reports, observed map[string]cluster.Observation) {
+	near := map[string]int{s.PrimarySite(): 1}
 	slices.SortStableFunc(all, func(a, b cluster.Backend) int {
 		return cmp.Or(cmp.Compare(reports[a.Agent].Local.Mismatches(), reports[b.Agent].Local.Mismatches()),
+			cmp.Compare(near[s.BackendSite(b.Name)], near[s.BackendSite(a.Name)]),
 			cmp.Compare(b.Preference.Priority(), a.Preference.Priority()), cmp.Compare(observed[a.Name].LagBytes, observed[b.Name].LagBytes))
 	})
 }

@@ -113,11 +113,13 @@ func (m *member) heldAddresses() (all []netip.Addr) {
 	return all
 }
 
-// anotherMemberAvailable reports whether another connected member, other than a witness, could take over a
-// virtual IP.
+// anotherMemberAvailable reports whether another connected member at this site, other than a witness, could take
+// over a virtual IP.
 func (m *member) anotherMemberAvailable(ctx context.Context) bool {
+	s := m.main.watchdog.State()
 	return slices.ContainsFunc(m.main.watchdog.Status(ctx).Members, func(o watchdog.MemberStatus) bool {
-		return o.Name != m.cfg.Name && !o.Witness && (o.State == watchdog.StateLeader || o.State == watchdog.StateFollower)
+		return o.Name != m.cfg.Name && !o.Witness && s.MemberSite(o.Name) == s.MemberSite(m.cfg.Name) &&
+			(o.State == watchdog.StateLeader || o.State == watchdog.StateFollower)
 	})
 }
 
