@@ -92,16 +92,17 @@ func (d departure) refusal() error {
 	return d.synchronousRefusal()
 }
 
-// successor returns the standby that should replace the primary, or "" if there is none. It prefers the highest
-// failover_priority, and then a synchronous standby.
+// successor returns the standby that should replace the primary, or "" if there is none. It prefers the same site,
+// then the highest failover_priority, and then a synchronous standby.
 func (d departure) successor() string {
 	fit := slices.DeleteFunc(d.otherServers(), func(n pcp.Node) bool { return !isStreaming(n) || priorityOf(n) == 0 })
 	if len(fit) == 0 {
 		return ""
 	}
-	rank := map[bool]int{true: 1}
+	rank, site := map[bool]int{true: 1}, d.server().Site
 	return slices.MaxFunc(fit, func(a, b pcp.Node) int {
-		return cmp.Or(cmp.Compare(priorityOf(a), priorityOf(b)), cmp.Compare(rank[isSynchronous(a)], rank[isSynchronous(b)]))
+		return cmp.Or(cmp.Compare(rank[a.Site == site], rank[b.Site == site]), cmp.Compare(priorityOf(a), priorityOf(b)),
+			cmp.Compare(rank[isSynchronous(a)], rank[isSynchronous(b)]))
 	}).Name
 }
 
@@ -109,9 +110,11 @@ func (d departure) successor() string {
 func (d departure) synchronousRefusal() error {
 	standbys := slices.DeleteFunc(d.otherServers(), func(n pcp.Node) bool { return !isStreaming(n) })
 	own := d.server()
+	primary := d.nodes[slices.IndexFunc(d.nodes, func(n pcp.Node) bool { return n.Role == "primary" })]
 	if own.Role == "primary" {
 		successor := d.successor()
 		own = standbys[slices.IndexFunc(standbys, func(n pcp.Node) bool { return n.Name == successor })]
+		primary = own
 		standbys = slices.DeleteFunc(standbys, func(n pcp.Node) bool { return n.Name == successor })
 	}
 	rule := d.failover.Rule()
@@ -122,8 +125,12 @@ func (d departure) synchronousRefusal() error {
 		}
 		return nil
 	}
-	remaining := len(slices.DeleteFunc(standbys, func(n pcp.Node) bool { return !mayBeSynchronous(n) }))
-	if rule.Strict && remaining < rule.Standbys {
+	standbys = slices.DeleteFunc(standbys, func(n pcp.Node) bool { return !mayBeSynchronous(n) })
+	remote := func(n pcp.Node) bool { return n.Site != "" && n.Site != primary.Site }
+	if rule.Strict && rule.OtherSite && primary.Site != "" && !slices.ContainsFunc(standbys, remote) {
+		return fmt.Errorf("failover.synchronous is strict and needs a standby outside the site %s, but none would remain; join another host first, or set failover.synchronous_site=any", primary.Site)
+	}
+	if remaining := len(standbys); rule.Strict && remaining < rule.Standbys {
 		return fmt.Errorf("commits would wait forever: failover.synchronous is strict and needs %d synchronous standbys, but %d would remain; join another host first, or change the setting", rule.Standbys, remaining)
 	}
 	return nil

@@ -16,6 +16,7 @@ func departureOf(hosts string, synchronous failover.Synchronous) departure {
 		is := func(word string) bool { return strings.Contains(host, word) }
 		m := pcp.Member{Name: host, State: "follower", Witness: is("witness")}
 		n := pcp.Node{Name: host, Status: "up", Role: "standby", ReplicationState: "streaming", SyncState: "async"}
+		_, n.Site, _ = strings.Cut(host, "@")
 		switch {
 		case is("primary"):
 			n.Role, n.ReplicationState, n.SyncState = "primary", "", ""
@@ -74,8 +75,21 @@ func TestLeaveRefusals(t *testing.T) {
 	}
 }
 
+func TestLeaveKeepsARemoteStandby(t *testing.T) {
+	for hosts, want := range map[string]string{
+		"a@w primary@e b@e": "outside the site e", "primary@e a@w b@w": "outside the site w", "a@e primary@e b@w": "", "primary@e a@e b@w": "",
+	} {
+		d := departureOf(hosts, failover.SynchronousStrict)
+		d.failover.SynchronousSite = failover.SiteOther
+		wantError(t, hosts, d.refusal(), want)
+	}
+}
+
 func TestLeaveSuccessor(t *testing.T) {
-	for hosts, want := range map[string]string{"primary never lost a b": "a", "primary a sync": "sync", "primary sync preferred": "preferred"} {
+	for hosts, want := range map[string]string{
+		"primary never lost a b": "a", "primary a sync": "sync", "primary sync preferred": "preferred",
+		"primary@e preferred@w a@e": "a@e", "primary@e never@e a@w": "a@w",
+	} {
 		if got := departureOf(hosts, failover.SynchronousOn).successor(); got != want {
 			t.Errorf("%s: the successor is %q, want %q", hosts, got, want)
 		}
