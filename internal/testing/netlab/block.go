@@ -28,6 +28,9 @@ func (h *Host) BlockReplies(server *Host, port int) (*Block, error) {
 }
 
 func (l *Lab) block(from, to *Host, field string, port int) (*Block, error) {
+	if from.site != to.site {
+		return nil, fmt.Errorf("block traffic from %s to %s: the hosts are at different sites", from.Name, to.Name)
+	}
 	match := fmt.Sprintf("iifname %q oifname %q", from.port(), to.port())
 	if port != 0 {
 		match += fmt.Sprintf(" tcp %s %d", field, port)

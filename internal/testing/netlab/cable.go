@@ -15,7 +15,7 @@ func (h *Host) Cable() Cable { return Cable{eth, h} }
 // Attach gives the host a further interface with the given name and address, on the switch of another lab.
 func (h *Host) Attach(other *Lab, name, address string) (Cable, error) {
 	c := Cable{name, &Host{Name: h.Name, lab: other}}
-	err := other.connect(c.port.port(), name, h.Namespace())
+	err := other.connect(firstBridge, c.port.port(), name, h.Namespace())
 	if err == nil {
 		err = h.Do(func() error { return configure(name, []string{address}) })
 	}

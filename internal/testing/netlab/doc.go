@@ -10,12 +10,15 @@
 //   - CutFrom: no traffic passes from one host to another.
 //   - Block: one direction of the traffic on one TCP port is dropped.
 //
+// AddSite adds further segments, between which a router forwards IPv4 packets with a delay. Only the process that
+// created the lab can use them.
+//
 // The namespaces are named pgproxy-PID-NUMBER-HOST, where PID is the creating process, and `ip netns exec`
 // works with them. Close removes a lab's namespaces and kills the processes in them. New does the same for
 // labs whose process has died.
 //
 // The package works only on Linux. It needs root (CAP_SYS_ADMIN and CAP_NET_ADMIN), nsenter, and for CutFrom
-// and Block also nft. It leaves no goroutines running.
+// and Block also nft. The router of a lab with sites has two goroutines, which Close ends.
 //
 // See network_namespaces(7), setns(2), veth(4) and bridge(8).
 package netlab

@@ -22,7 +22,9 @@ const ifaNoDAD = unix.IFA_F_NODAD
 type Host struct {
 	Name string
 
-	lab *Lab
+	lab  *Lab
+	site *Site      // nil unless Site.Add has created the host
+	ip   netip.Addr // set together with site
 }
 
 // Namespace returns the name of the host's namespace, as used by `ip netns exec`.
@@ -31,6 +33,13 @@ func (h *Host) Namespace() string { return h.lab.namespace(h.Name) }
 func (h *Host) path() string { return filepath.Join(namespaces, h.Namespace()) }
 
 func (h *Host) port() string { return "p-" + h.Name }
+
+func (h *Host) bridge() string {
+	if h.site != nil {
+		return h.site.bridge
+	}
+	return firstBridge
+}
 
 // Do calls f on a thread in the host's namespace. Sockets that f creates stay in that namespace. Goroutines
 // that f starts run outside it.

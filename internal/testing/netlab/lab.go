@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	bridge = "br0"
+	firstBridge = "br0" // connects the hosts that are at no site
 	// maxHostName is the maximum length of a host name. It leaves room for the "p-" prefix of the switch
 	// port's name (IFNAMSIZ is 16, including the final NUL).
 	maxHostName = 13
@@ -32,7 +32,8 @@ type Lab struct {
 
 	mu struct {
 		sync.Mutex
-		hosts map[string]*Host
+		hosts  map[string]*Host
+		router *router // nil unless the lab has sites
 	}
 }
 
@@ -88,7 +89,7 @@ func (l *Lab) makeSwitch() error {
 			return err
 		}
 		off := false
-		br := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: bridge}, MulticastSnooping: &off}
+		br := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: firstBridge}, MulticastSnooping: &off}
 		if err := netlink.LinkAdd(br); err != nil {
 			return fmt.Errorf("make bridge: %w", err)
 		}
@@ -98,10 +99,14 @@ func (l *Lab) makeSwitch() error {
 
 // Add creates a host whose eth0 has the given addresses, such as 10.77.0.11/24 or fd77::11/64.
 func (l *Lab) Add(name string, addresses ...string) (*Host, error) {
+	return l.add(&Host{Name: name, lab: l}, addresses)
+}
+
+func (l *Lab) add(h *Host, addresses []string) (*Host, error) {
+	name := h.Name
 	if name == "" || len(name) > maxHostName || name == switchName || strings.ContainsAny(name, "/ \"") {
 		return nil, fmt.Errorf("add host %q: not a name of 1 to %d bytes", name, maxHostName)
 	}
-	h := &Host{Name: name, lab: l}
 	l.mu.Lock()
 	_, exists := l.mu.hosts[name]
 	if !exists {
@@ -121,7 +126,7 @@ func (h *Host) make(addresses []string) error {
 	if err := makeNamespace(h.Namespace()); err != nil {
 		return err
 	}
-	if err := h.lab.connect(h.port(), eth, h.Namespace()); err != nil {
+	if err := h.lab.connect(h.bridge(), h.port(), eth, h.Namespace()); err != nil {
 		return err
 	}
 	return h.Do(func() error {
@@ -136,9 +141,9 @@ func (h *Host) make(addresses []string) error {
 	})
 }
 
-// connect creates a veth pair between a new switch port and the interface name in namespace. An empty
+// connect creates a veth pair between a new port of a bridge and the interface name in namespace. An empty
 // namespace means that of this process.
-func (l *Lab) connect(port, name, namespace string) error {
+func (l *Lab) connect(bridge, port, name, namespace string) error {
 	target, err := openNamespace(namespace)
 	if err != nil {
 		return err
@@ -192,7 +197,7 @@ func (l *Lab) AddRoot(name, address string) error {
 		return err
 	}
 	l.root = name
-	if err := l.connect("p-root", name, ""); err != nil {
+	if err := l.connect(firstBridge, "p-root", name, ""); err != nil {
 		return fmt.Errorf("connect this machine to the simulated network: %w", err)
 	}
 	return configure(name, []string{address})
@@ -243,6 +248,10 @@ func (l *Lab) Close() error {
 	}
 	l.mu.Lock()
 	clear(l.mu.hosts)
+	if l.mu.router != nil {
+		errs = append(errs, l.mu.router.stop())
+		l.mu.router = nil
+	}
 	l.mu.Unlock()
 	errs = append(errs, removeNamespaces(l.name+"-*"))
 	return errors.Join(errs...)

@@ -37,7 +37,7 @@ func (h *Host) Heal() error {
 		return err
 	}
 	err := h.onPort(func(port netlink.Link) error {
-		br, err := netlink.LinkByName(bridge)
+		br, err := netlink.LinkByName(h.bridge())
 		if err != nil {
 			return fmt.Errorf("find bridge: %w", err)
 		}
@@ -122,23 +122,31 @@ add rule bridge lab forward iifname . oifname @cut drop
 	cutPair = "add element bridge lab cut { %q . %q }\n"
 )
 
-// CutFrom makes the switch drop the traffic between the host and other, in the given direction.
+// CutFrom makes the switch drop the traffic between the host and other, in the given direction. Between sites,
+// packets from and to addresses that were added later, such as a virtual IP, still pass.
 func (h *Host) CutFrom(other *Host, way Way) error {
-	rules := cutTable
-	if way == Both || way == Out {
-		rules += fmt.Sprintf(cutPair, h.port(), other.port())
-	}
-	if way == Both || way == In {
-		rules += fmt.Sprintf(cutPair, other.port(), h.port())
-	}
-	if rules == cutTable {
+	pairs := map[Way][][2]*Host{Both: {{h, other}, {other, h}}, Out: {{h, other}}, In: {{other, h}}}[way]
+	if pairs == nil {
 		return fmt.Errorf("cut host %s from %s: no way given", h.Name, other.Name)
+	}
+	if h.site != nil && h.site != other.site {
+		for _, p := range pairs {
+			h.site.router.cut(p[0].ip, p[1].ip)
+		}
+		return nil
+	}
+	rules := cutTable
+	for _, p := range pairs {
+		rules += fmt.Sprintf(cutPair, p[0].port(), p[1].port())
 	}
 	return h.lab.nft(rules)
 }
 
 // healFrom undoes every CutFrom that involves the host.
 func (h *Host) healFrom() error {
+	if h.site != nil {
+		h.site.router.heal(h.ip)
+	}
 	out, err := h.lab.nftOutput("list", "sets", "bridge")
 	if err != nil || !strings.Contains(out, "set cut") {
 		return err
