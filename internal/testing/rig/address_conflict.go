@@ -16,7 +16,7 @@ const stranger = "stranger"
 func (c *Cluster) ClaimAddress() error {
 	if c.stranger == nil {
 		var err error
-		if c.stranger, err = c.Lab.Add(stranger, c.VIP+"/24"); err != nil {
+		if c.stranger, err = c.Hosts[0].network().Add(stranger, c.VIP+"/24"); err != nil {
 			return err
 		}
 	}

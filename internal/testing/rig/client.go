@@ -28,6 +28,15 @@ func (c *Cluster) ClientConfig(ip string, port int, connectTimeout time.Duration
 	return cfg
 }
 
+// ServiceConfig is like ClientConfig for the virtual IP. With sites, the client tries their virtual IPs in turn.
+func (c *Cluster) ServiceConfig(connectTimeout time.Duration) *pgx.ConnConfig {
+	cfg := c.ClientConfig(c.VIP, ProxyPort, connectTimeout)
+	for _, vip := range c.VIPs()[1:] {
+		cfg.Fallbacks = append(cfg.Fallbacks, &pgconn.FallbackConfig{Host: vip, Port: ProxyPort})
+	}
+	return cfg
+}
+
 // Environment returns the libpq environment variables for connecting to the virtual IP as the application
 // role.
 func (c *Cluster) Environment() []string {
@@ -49,7 +58,7 @@ type Node struct {
 func (c *Cluster) Nodes(ctx context.Context) ([]Node, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	conn, err := pgx.ConnectConfig(ctx, c.ClientConfig(c.VIP, ProxyPort, 2*time.Second))
+	conn, err := pgx.ConnectConfig(ctx, c.ServiceConfig(2*time.Second))
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", c.VIP, err)
 	}
@@ -116,7 +125,7 @@ func Open(path string) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Cluster{Lab: lab, VIP: ip(s.Options.Subnet, vipNumber), Client: lab.Host("client"), o: s.Options, bin: bin, passwords: s.Passwords}
+	c := &Cluster{Lab: lab, VIP: ip(s.Options.Subnet, vipNumber), Client: lab.Host("client"), clients: lab, o: s.Options, bin: bin, passwords: s.Passwords}
 	for i := range c.o.Servers {
 		c.Hosts = append(c.Hosts, newHost(c, fmt.Sprintf("h%d", i+1), ip(c.o.Subnet, firstNumber+i), true))
 	}
@@ -159,11 +168,14 @@ func (c *Cluster) Leader(ctx context.Context) *Host {
 	return nil
 }
 
-// Holders returns the hosts that have the virtual IP on an interface.
-func (c *Cluster) Holders() ([]*Host, error) {
+// Holders returns the hosts that have c.VIP on an interface.
+func (c *Cluster) Holders() ([]*Host, error) { return c.HoldersOf(c.VIP) }
+
+// HoldersOf returns the hosts that have an address on an interface.
+func (c *Cluster) HoldersOf(vip string) ([]*Host, error) {
 	var all []*Host
 	for _, h := range c.Hosts {
-		holds, err := h.Holds()
+		holds, err := h.Net.Has(vip)
 		if err != nil {
 			return nil, err
 		}

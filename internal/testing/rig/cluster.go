@@ -85,16 +85,22 @@ type Options struct {
 	ConfigFile bool // sets agent.config_file, as init and join do
 	Fence      bool // gives each host a fence device, and lists the devices in watchdog.fence
 
+	// Sites puts each host on the network of a site, and the client host on one more. It excludes Root, Gateway,
+	// Networks and Fence.
+	Sites     []SitePlan
+	Unlabeled bool // omits the names of the sites from the files
+
 	Priority map[string]int // failover_priority by host name; other hosts have the default
 }
 
-// Cluster is a set of hosts that run pgproxy and PostgreSQL. Hosts and Client do not change after New. Its
+// Cluster is a set of hosts that run pgproxy and PostgreSQL. Only AddWitness changes Hosts after New. Its
 // methods are not safe for concurrent use, but methods of different Hosts may run concurrently.
 type Cluster struct {
 	Lab    *netlab.Lab
 	Hosts  []*Host // hosts with a server, followed by the witness
 	Client *netlab.Host
-	VIP    string // virtual IP, without the prefix length
+	VIP    string  // virtual IP, without the prefix length; with sites, that of h1
+	Sites  []*Site // empty without Options.Sites
 
 	Outsiders []*Host       // hosts added by AddOutsider
 	Fence     *FenceDevices // nil unless Options.Fence is set
@@ -104,6 +110,7 @@ type Cluster struct {
 	passwords  map[string]string // password of each role
 	secret     string            // content of watchdog.secret_file
 	networks   []*netlab.Lab     // switches of the networks that Options.Networks adds
+	clients    network           // network of the client host and the outsiders
 	usesReaper bool              // true while the cluster holds a reference to the orphan reaper
 	unlock     func()            // releases the suite lock
 	stranger   *netlab.Host      // host created by ClaimAddress, or nil
@@ -164,7 +171,10 @@ func ip(subnet string, number int) string { return fmt.Sprintf("%s.%d", subnet, 
 
 // prepare creates the hosts, their directories and their files.
 func (c *Cluster) prepare(ctx context.Context) (err error) {
-	if c.Client, err = c.Lab.Add("client", ip(c.o.Subnet, clientNumber)+"/24"); err != nil {
+	if err := c.addSites(); err != nil {
+		return err
+	}
+	if c.Client, err = c.clients.Add("client", ip(c.o.Subnet, clientNumber)+"/24"); err != nil {
 		return err
 	}
 	if c.o.Root != "" {
@@ -225,10 +235,16 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 }
 
 func (c *Cluster) addHost(name string, number int, server bool) error {
+	site, err := c.siteOf(name)
+	if err != nil {
+		return err
+	}
 	h := newHost(c, name, ip(c.o.Subnet, number), server)
+	if site != nil {
+		h.Site, h.IP, site.Hosts = site, ip(site.subnet, number), append(site.Hosts, h)
+	}
 	c.Hosts = append(c.Hosts, h)
-	var err error
-	if h.Net, err = c.Lab.Add(name, h.IP+"/24"); err != nil {
+	if h.Net, err = h.network().Add(name, h.IP+"/24"); err != nil {
 		return err
 	}
 	h.Cables = []netlab.Cable{h.Net.Cable()}

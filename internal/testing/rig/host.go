@@ -18,6 +18,7 @@ type Host struct {
 	Name string
 	IP   string
 	Net  *netlab.Host
+	Site *Site // nil without Options.Sites
 	// Cables has the cable of eth0, followed by those of eth1 and eth2 with Options.Networks.
 	Cables []netlab.Cable
 
@@ -82,8 +83,8 @@ func (h *Host) makeDirs() error {
 // confDir returns the directory of the server's configuration files if Options.Outside is set.
 func (h *Host) confDir() string { return filepath.Join(h.dir, "conf") }
 
-// Holds reports whether the host has the virtual IP on an interface.
-func (h *Host) Holds() (bool, error) { return h.Net.Has(h.c.VIP) }
+// Holds reports whether the host has its virtual IP on an interface.
+func (h *Host) Holds() (bool, error) { return h.Net.Has(h.vip()) }
 
 // report writes diagnostics for the host: its processes, its member's view of the cluster, and the last lines
 // of its log files.

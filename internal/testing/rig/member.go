@@ -30,6 +30,9 @@ metrics: {listen: "*:%d"}
 pcp: {listen: "127.0.0.1:9898", unix_socket: %s, %s}
 log: {level: %s}
 `, h.Name, h.MemberDir, ProxyPort, c.o.Drain, pgserver.MonitorUser, h.credentialFile(MonitorPassword), metricsPort, h.pcpSocket(), c.o.PCPKeys, c.o.LogLevel)
+	if h.Site != nil && !c.o.Unlabeled {
+		fmt.Fprintf(&b, "site: %s\n", h.Site.Name)
+	}
 	if c.o.InitRules {
 		fmt.Fprintf(&b, "auth: {hba_file: %s}\n", c.clientRulesFile())
 	}
@@ -70,7 +73,7 @@ log: {level: %s}
 		if c.o.Gateway {
 			check = ", check: [" + ip(c.o.Subnet, clientNumber) + "]"
 		}
-		fmt.Fprintf(&b, "vip:\n  - {address: %s/24, interface: eth0%s}\n%s", c.VIP, check, c.o.VIPs)
+		fmt.Fprintf(&b, "vip:\n  - {address: %s/24, interface: eth0%s}\n%s", h.vip(), check, c.o.VIPs)
 		fmt.Fprintf(&b, `agent:
   data_directory: %s
   bin_directory: %s

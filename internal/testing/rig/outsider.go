@@ -21,7 +21,7 @@ func (c *Cluster) AddOutsider(name string) (*Host, error) {
 		DataDir: filepath.Join(dir, "data"), SocketDir: dir,
 	}
 	var err error
-	if h.Net, err = c.Lab.Add(name, h.IP+"/24"); err != nil {
+	if h.Net, err = c.clients.Add(name, h.IP+"/24"); err != nil {
 		return nil, err
 	}
 	c.Outsiders = append(c.Outsiders, h)

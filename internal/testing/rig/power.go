@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"syscall"
 
 	"github.com/pgproxy/pgproxy/internal/pgproc"
@@ -40,6 +41,9 @@ func (h *Host) SwitchOn() (err error) {
 	}
 	h.awaitMember()
 	h.power.off = false
+	if h.Site != nil { // all hosts share the kernel's boot ID, so the member would not notice the boot
+		err = os.RemoveAll(filepath.Join(h.MemberDir, "boot_id"))
+	}
 	for _, cable := range h.Cables {
 		err = errors.Join(err, cable.Plug())
 	}

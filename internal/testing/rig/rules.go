@@ -18,21 +18,21 @@ func (h *Host) HBAFile() string { return filepath.Join(h.serverConfDir(), "pg_hb
 
 // serverRules returns the content of each server's pg_hba.conf.
 func (c *Cluster) serverRules() string {
-	replication := fmt.Sprintf("host replication,postgres %s %s.0/24 scram-sha-256\n", pgserver.ReplUser, c.o.Subnet)
+	replication := fmt.Sprintf("host replication,postgres %s %s scram-sha-256\n", pgserver.ReplUser, c.allAddresses())
 	if c.o.Networks {
 		replication += fmt.Sprintf("host replication,postgres %s %s.0/24 scram-sha-256\n", pgserver.ReplUser, ReplicationSubnet)
 	}
 	if !c.o.InitRules {
-		return peerRule + "host all all " + c.o.Subnet + ".0/24 scram-sha-256\n" + replication
+		return peerRule + "host all all " + c.allAddresses() + " scram-sha-256\n" + replication
 	}
 	return fmt.Sprintf(`# BEGIN pgproxy
-%shost all %s %s.0/24 scram-sha-256
+%shost all %s %s scram-sha-256
 # for each member: host all all ADDRESS scram-sha-256
 host all all %s/32 scram-sha-256  # member
 host all,replication %[5]s all reject
 local all,replication %[5]s reject
 # END pgproxy
-`, replication, pgserver.MonitorUser, c.o.Subnet, ip(c.o.Subnet, firstNumber), ownRoles) + peerRule + c.clientHostRule()
+`, replication, pgserver.MonitorUser, c.allAddresses(), c.Hosts[0].IP, ownRoles) + peerRule + c.clientHostRule()
 }
 
 // clientHostRule admits the client host and the first four outsiders, such as a subscriber.
