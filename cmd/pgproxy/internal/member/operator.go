@@ -222,6 +222,7 @@ func (s *stack) fault() string {
 func (s *stack) watchdogStatus(ctx context.Context) pcp.WatchdogStatus {
 	status := s.watchdog.Status(ctx)
 	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, Links: s.watchdog.Links(), Awaited: status.Awaited}
+	out.AwaitedSite = status.AwaitedSite
 	if s.cfg.Watchdog != nil {
 		out.Interfaces, out.Started = s.member.interfaces.current(), s.member.began
 		out.Indispensable, out.SlowDevices = s.watchdog.Indispensable(), s.watchdog.SlowDevices()

@@ -147,6 +147,11 @@ func TestFingerprintOfTheLastRelease(t *testing.T) {
 	if got := newActiveConfig(cfg).fingerprint; got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
+	synchronous := *cfg
+	synchronous.Failover.Synchronous = "on"
+	if got, want := newActiveConfig(&synchronous).fingerprint, want+" {Strict:false Method:first Standbys:1}"; got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
+	}
 	cfg.Backends[0].Storage = "drbd"
 	if got := newActiveConfig(cfg).fingerprint; got == want {
 		t.Error("storage does not count")
