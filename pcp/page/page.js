@@ -264,8 +264,8 @@ function drawMap() {
     if (operation) lines.push(['w', from, 'server ' + (operation.to || operation.from), operation.to ? 'wait' : 'cut', 3, operation.to ? 'writes wait' : 'no response']);
     else if (p) lines.push(['w', from, 'server ' + p.name, status.watchdog.paused ? 'wait' : fail ? 'cut' : 'write', 3, status.watchdog.paused ? 'writes wait' : fail ? 'writes fail' : 'writes']);
     for (const n of nodes) {
-      const rate = by[n.name] || 0;
-      if (n.role === 'standby' && n.status === 'up' && n.weight > 0) lines.push(['r ' + n.name, from, 'server ' + n.name, 'read', 1.2 + 2 * rate / sum, rate ? `reads ${number(rate)}/s` : 'reads']);
+      const rate = by[n.name] || 0, reader = all.find(m => m.site === n.site) || holder; // reads stay at their site
+      if (n.role === 'standby' && n.status === 'up' && n.weight > 0) lines.push(['r ' + n.name, 'member ' + reader.name, 'server ' + n.name, 'read', 1.2 + 2 * rate / sum, rate ? `reads ${number(rate)}/s` : 'reads']);
     }
   }
   if (p && known) for (const n of nodes) if (n.replication_state === 'streaming') lines.push(['f ' + n.name, 'server ' + p.name, 'server ' + n.name, 'repl', 1.5]);
