@@ -14,6 +14,9 @@ import (
 // addresses finds the virtual IPs to which clients cannot connect.
 func addresses(s *Snapshot) (all []Finding) {
 	for _, a := range s.State.Addresses {
+		if s.awaitsPrimary(a) {
+			continue
+		}
 		if since, why := s.Reports.Unavailable(a, s.Now); why != nil && s.Now.Sub(since) >= cluster.OutageAfter && s.State.LastPrimary() != "" {
 			f := found(Finding{Kind: "address_unavailable", Since: since.Round(time.Second)}, a.Address+": "+why.String())
 			f.Public = found(f, a.Address+": "+public.Cause(why).String()).Text

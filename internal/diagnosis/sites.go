@@ -158,6 +158,17 @@ func (s *Snapshot) commitsWouldWait(primary string, standbys []cluster.Backend) 
 	return needed > 0
 }
 
+// awaitsPrimary reports whether a is a virtual IP for replication that has no holder because the primary is at
+// another site.
+func (s *Snapshot) awaitsPrimary(a cluster.Address) bool {
+	for member, r := range s.Reports {
+		if l, site := r.Link(a.Address), s.State.MemberSite(member); l != nil && (!l.Replication || site == "" || site == s.State.PrimarySite()) {
+			return false
+		}
+	}
+	return a.Holder == "" && slices.ContainsFunc(s.reporting(), func(m string) bool { r := s.Reports[m]; return r.Link(a.Address) != nil })
+}
+
 // siteUnprotected finds that only standbys at the primary's site confirm commits, although failover.synchronous_site
 // is other. If no standby confirms them, the cluster state has a problem of its own.
 func siteUnprotected(s *Snapshot) []Finding {

@@ -99,3 +99,20 @@ func TestSites(t *testing.T) {
 		}
 	}
 }
+
+// TestAddressWithoutHolder checks that only the address for replication of a site without the primary may be unassigned.
+func TestAddressWithoutHolder(t *testing.T) {
+	const address = "10.0.0.9/24"
+	for _, tt := range []struct {
+		member      string
+		replication bool
+		want        int
+	}{{"h3", true, 0}, {"h3", false, 1}, {"h2", true, 1}} {
+		s := twoSites("east")
+		s.State.Addresses = []cluster.Address{{Address: address}}
+		s.Reports[tt.member] = cluster.Reported{At: s.Now, Report: cluster.Report{Links: []cluster.Link{{Address: address, Replication: tt.replication}}}}
+		if got := addresses(s); len(got) != tt.want {
+			t.Errorf("%+v: got the findings %+v, want %d", tt, got, tt.want)
+		}
+	}
+}
