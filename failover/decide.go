@@ -82,6 +82,7 @@ func Decide(in Input) Decision {
 	if in.Mode == ModePatroni {
 		p.in.Backends = p.patroniBackends()
 	}
+	p.recordSites()
 	p.adoptConfiguration()
 	p.views = p.mergeReports()
 	for _, step := range steps {
@@ -121,7 +122,6 @@ func Decide(in Input) Decision {
 
 // steps lists the parts of Decide in the order in which they run.
 var steps = []func(*pass){
-	recordSites,
 	releaseAgentWork,
 	handleImpostors,
 	recordOutageStart,
@@ -307,16 +307,28 @@ func (p *pass) configsAgree() bool {
 	return have >= p.majority()
 }
 
-// agreedAddresses returns the configured virtual IPs if all members that could hold one have the same list.
-// Otherwise it returns the virtual IPs in the State. Where the hosts describe themselves, a member that lists none
-// does not count, because it may be in another subnet.
+// agreedAddresses returns the virtual IPs that the State should have.
 func (p *pass) agreedAddresses() []string {
-	var now, all []string
+	var now []string
 	for _, a := range p.state.Addresses {
 		now = append(now, a.Address)
 	}
+	all := p.addressesOf(p.in.Voters, now)
+	if p.state.HasSites() {
+		all = p.addressesOfSites()
+	}
+	if slices.Equal(slices.Sorted(slices.Values(all)), slices.Sorted(slices.Values(now))) {
+		return now
+	}
+	return all
+}
+
+// addressesOf returns the configured virtual IPs if all of the voters that could hold one have the same list.
+// Otherwise it returns now. Where the hosts describe themselves, a member that lists none does not count, because it
+// may be in another subnet.
+func (p *pass) addressesOf(voters, now []string) (all []string) {
 	asked, none := false, false
-	for _, v := range p.in.Voters {
+	for _, v := range voters {
 		r, ok := p.in.Reports[v]
 		if !p.in.present(v) || r.Witness {
 			continue
@@ -339,7 +351,7 @@ func (p *pass) agreedAddresses() []string {
 			asked, all = true, own
 		}
 	}
-	if !asked && !none || slices.Equal(slices.Sorted(slices.Values(all)), slices.Sorted(slices.Values(now))) {
+	if !asked && !none {
 		return now
 	}
 	return all

@@ -25,6 +25,7 @@ type candidate struct {
 	rebuilding    bool // a rebuild is pending, but the server still has its old data
 	unfit         bool // the server cannot write to its disk, or a majority does not reach it
 	target        bool // an operator has named the server as the target of a switchover
+	near          bool // the server is at the old primary's site
 	preference    cluster.Preference
 	// source is set only in the result of choose. It names a standby that has more WAL but must not be
 	// promoted. The fields timeline and end are then those of source.
@@ -39,8 +40,8 @@ type candidate struct {
 //     A standby that has lost flushed WAL does not count (see withoutRestored).
 //  3. The standby with the most WAL wins. Ties go to the target of a switchover, then to a standby that is
 //     reachable and can write, then to the one whose host matches the databases (see also decide_matching.go),
-//     then to the one with less WAL to replay, then to the one with more copies of logical slots, then to the
-//     higher failover_priority, and then to the first in the list of backends.
+//     then to the one with less WAL to replay, then to the one with more copies of logical slots, then to one at
+//     the old primary's site, then to the higher failover_priority, and then to the first in the list of backends.
 //  4. If the winner has failover_priority 0, the best of the other standbys is chosen, and has to fetch any
 //     missing WAL from the winner (see catchUp).
 //
@@ -96,7 +97,7 @@ func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, *caus
 func compareCandidates(a, b candidate) int {
 	return cmp.Or(cmp.Compare(a.timeline, b.timeline), cmp.Compare(a.end, b.end), prefer(a.target, b.target), prefer(!a.unfit, !b.unfit),
 		prefer(!a.replaysLong(), !b.replaysLong()), cmp.Compare(b.mismatches, a.mismatches), cmp.Compare(b.replayBacklog, a.replayBacklog),
-		cmp.Compare(a.copies, b.copies), cmp.Compare(a.preference.Priority(), b.preference.Priority()), cmp.Compare(b.order, a.order))
+		cmp.Compare(a.copies, b.copies), prefer(a.near, b.near), cmp.Compare(a.preference.Priority(), b.preference.Priority()), cmp.Compare(b.order, a.order))
 }
 
 // prefer orders true above false.

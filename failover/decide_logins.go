@@ -79,7 +79,9 @@ func (p *pass) admittingStandby(old *cluster.Backend) (string, *cause.Cause) {
 			l.NewLogin != pgerrcode.SuccessfulCompletion || slices.ContainsFunc(p.views[b.Name].probes, refuses) {
 			continue
 		}
-		all = append(all, candidate{name: b.Name, order: i, preference: b.Preference, copies: p.readyCopies(l), mismatches: l.Mismatches()})
+		all = append(all, candidate{
+			name: b.Name, order: i, preference: b.Preference, copies: p.readyCopies(l), mismatches: l.Mismatches(), near: p.state.SameSite(b.Name, old.Name),
+		})
 	}
 	if len(all) == 0 {
 		return "", &cause.Cause{Code: cause.NoStandbyAdmits}

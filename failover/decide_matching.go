@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -14,31 +15,49 @@ const matchWait = 10 * time.Second
 // matchWait, so a matching host gives it no advantage.
 func (c candidate) replaysLong() bool { return c.replayBacklog >= 512<<20/maxLag }
 
-// beginMatchingCatchUp has a standby fetch the WAL of best, if its host matches the databases better (S5). It reports
-// whether it has done so. The standby then wins the next comparison, because it has as much WAL. If it does not get
-// there within matchWait, best is promoted, so no commit is given up.
-func (p *pass) beginMatchingCatchUp(best *candidate, reported []candidate, o *cluster.Operation) bool {
+// beginLimitedCatchUp has a standby fetch the WAL of best, if its host matches the databases better (S5), or else if
+// it is at the old primary's site (L3). It reports whether it has done so. The standby then wins the next comparison,
+// because it has as much WAL. If it does not get there in time, best is promoted, so no commit is given up.
+func (p *pass) beginLimitedCatchUp(best *candidate, reported []candidate, o *cluster.Operation) bool {
 	if best.target || p.acceptedStandby() != "" || p.state.Format < cluster.SixthRelease || !p.in.Known.Fetching.IsZero() {
 		return false
 	}
-	better := slices.DeleteFunc(p.promotable(reported, o.Old), func(c candidate) bool {
-		return c.mismatches >= best.mismatches || c.unfit || c.rebuilding || c.replaysLong() ||
-			p.lostFlushedWAL(c) || !p.state.Continues(c.timeline, c.end, c.history)
+	able := slices.DeleteFunc(p.promotable(reported, o.Old), func(c candidate) bool {
+		return c.unfit || c.rebuilding || c.replaysLong() || p.lostFlushedWAL(c) || !p.state.Continues(c.timeline, c.end, c.history)
 	})
-	if len(better) == 0 {
+	c := &cluster.CatchUp{Source: cmp.Or(best.source, best.name), Timeline: best.timeline, End: best.end, Limited: true}
+	if match := bestMatch(*best, able); match != nil {
+		c.Backend = match.name
+	} else if near := nearStandby(*best, able); near != nil {
+		c.Backend, c.Near = near.name, true
+	} else {
 		return false
-	}
-	fewest := slices.MinFunc(better, func(a, b candidate) int { return a.mismatches - b.mismatches }).mismatches
-	match := slices.MaxFunc(slices.DeleteFunc(better, func(c candidate) bool { return c.mismatches > fewest }), compareCandidates)
-	c := &cluster.CatchUp{Backend: match.name, Source: best.name, Timeline: best.timeline, End: best.end, Limited: true}
-	if best.source != "" {
-		c.Source = best.source
 	}
 	p.proposeCatchUp(c)
 	return true
 }
 
-// fetchedFor returns the time since a standby began to fetch WAL because its host matches, and whether one has.
-func (p *pass) fetchedFor() (time.Duration, bool) {
+// bestMatch returns the standby whose host matches the databases best, or nil if none does so better than that of best.
+func bestMatch(best candidate, others []candidate) *candidate {
+	others = slices.DeleteFunc(slices.Clone(others), func(c candidate) bool { return c.mismatches >= best.mismatches })
+	if len(others) == 0 {
+		return nil
+	}
+	return new(slices.MaxFunc(others, func(a, b candidate) int {
+		return cmp.Or(b.mismatches-a.mismatches, prefer(a.near, b.near), compareCandidates(a, b))
+	}))
+}
+
+// fetchLimit returns how long a limited catch-up may take.
+func fetchLimit(c *cluster.CatchUp) time.Duration {
+	if c.Near {
+		return siteWait
+	}
+	return matchWait
+}
+
+// fetchOverdue returns the time since the limit of a limited catch-up, which is negative until then, and whether one
+// has begun.
+func (p *pass) fetchOverdue() (time.Duration, bool) {
 	return p.in.Now.Sub(p.in.Known.Fetching), !p.in.Known.Fetching.IsZero()
 }

@@ -76,7 +76,7 @@ func finishDetachPhase(p *pass) {
 	late := p.timeInPhase() >= detachWait && p.in.Now.Sub(p.in.Since) >= detachWait
 	catchUp := p.awaitedCatchUp(o)
 	// A standby that has not fetched the WAL in time has to detach again, because it may be the synchronous one.
-	if since, began := p.fetchedFor(); began && since >= matchWait && since < matchWait+detachWait {
+	if overdue, began := p.fetchOverdue(); began && overdue >= 0 && overdue < detachWait {
 		late = false
 	}
 	for i := range p.state.Backends {
@@ -103,7 +103,7 @@ func finishDetachPhase(p *pass) {
 	_, tried := p.sinceRestartAllowed()
 	reported := p.detachedCandidates(o)
 	best, why := p.choose(reported, o.Old)
-	if best != nil && p.beginMatchingCatchUp(best, reported, o) {
+	if best != nil && p.beginLimitedCatchUp(best, reported, o) {
 		return
 	}
 	if best != nil && best.source != "" {
@@ -161,6 +161,7 @@ func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 			all = append(all, candidate{
 				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replayBacklog: seen.LagBytes / maxLag, order: i, rebuilding: b.Recovery != nil,
 				unfit: p.unfitAsPrimary(b, l), target: b.Name == o.Target, preference: b.Preference, copies: p.readyCopies(l), mismatches: l.Mismatches(),
+				near: p.state.SameSite(b.Name, o.Old),
 			})
 		}
 	}

@@ -72,8 +72,8 @@ func (p *pass) awaitedCatchUp(o *cluster.Operation) *cluster.CatchUp {
 	}
 	// The source needs no agent to send its WAL.
 	sends := !p.views[source.Name].down && source.Status != cluster.StatusDetached && !source.Rebuild
-	since, began := p.fetchedFor()
-	expired := c.Limited && began && since >= matchWait
+	overdue, began := p.fetchOverdue()
+	expired := c.Limited && began && overdue >= 0
 	if works(b) && sends && !expired && p.acceptedStandby() == "" && (!c.Optional || p.timeInPhase() < optionalCatchUpWait) {
 		return c
 	}
@@ -82,7 +82,9 @@ func (p *pass) awaitedCatchUp(o *cluster.Operation) *cluster.CatchUp {
 }
 
 func describeCatchUp(c *cluster.CatchUp) *cause.Cause {
-	if c.Limited {
+	if c.Near {
+		return &cause.Cause{Code: cause.FetchingForSite, Standby: c.Backend, Backend: c.Source}
+	} else if c.Limited {
 		return &cause.Cause{Code: cause.FetchingForMatch, Standby: c.Backend, Backend: c.Source}
 	}
 	return cause.Quote(fmt.Sprintf("%s is fetching WAL from %s, which has failover_priority 0", c.Backend, c.Source))

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -50,11 +51,13 @@ func manageSyncStandbys(p *pass) {
 	switch {
 	case !chosen.Is(g) && g != nil && g.InForce && p.aboutToBeReplaced(primary):
 	case !chosen.Is(g):
-		reason := ""
+		c := cluster.Command{Kind: cluster.KindGuarantee, Chosen: chosen}
 		if len(chosen.Names) == 0 {
-			reason = "no standby is available to confirm commits"
+			c.Reason = "no standby is available to confirm commits"
+		} else if rule.OtherSite && !slices.ContainsFunc(chosen.Names, func(name string) bool { return p.state.OtherSite(name, primary.Name) }) {
+			c.Cause = &cause.Cause{Code: cause.NoRemoteStandby}
 		}
-		p.propose(cluster.Command{Kind: cluster.KindGuarantee, Chosen: chosen, Reason: reason})
+		p.propose(c)
 	case !g.InForce && len(g.Standbys) > 0 && l.Guaranteed == g.ID && len(p.confirmingImpostors()) == 0:
 		p.propose(cluster.Command{Kind: cluster.KindInForce})
 	}
@@ -85,6 +88,8 @@ func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local)
 		case !p.mayConfirm(b), p.state.Restarting(b.Name), p.stalled(b), primary.RemoteApply && p.delayed(b):
 		case p.state.Guarantee.By(b.Name) != nil && p.staysSynchronous(b, streams):
 			now = append(now, b.Name)
+		case rule.OtherSite && p.state.OtherSite(b.Name, p.state.Primary) && (b.Status != cluster.StatusUp || p.agentReport(b) != nil && !p.mayBecomePrimary(b)):
+			// A diverged server can seem to stream until it is rewound, and must not displace a working near standby.
 		case streams && p.reached(b):
 			spare = append(spare, b.Name)
 			if g := p.state.Guarantee; g != nil && g.InForce && p.settled(b, b.Listed) {
@@ -98,6 +103,9 @@ func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local)
 	})
 	spare = slices.DeleteFunc(spare, func(s string) bool { return slices.Contains(settled, s) })
 	available := append(p.byPriority(append(now, settled...)), p.byPriority(spare)...)
+	if rule.OtherSite { // before the next step, which must not give up a remote standby for a near one
+		available = p.remoteFirst(rule, p.state.Primary, available)
+	}
 	// A failover would have to wait for a synchronous standby without a member, so use one only if it is needed.
 	for i := len(available) - 1; i >= 0 && len(available) > rule.Standbys; i-- {
 		if p.withoutMember(p.state.Backend(available[i])) {
@@ -138,30 +146,44 @@ func (p *pass) delayed(b *cluster.Backend) bool {
 // in order of preference. A standby comes last if it has recovery_min_apply_delay set, or if its agent could
 // not take part in a failover.
 func (p *pass) selectStandbys(rule cluster.SyncRule, primary string, available []string) *cluster.Chosen {
-	last := func(b *cluster.Backend) bool { return p.delayed(b) || p.memberError(b.Name) != "" }
-	delayedLast := func(a, b *cluster.Backend) int { return prefer(last(a), last(b)) }
-	slices.SortStableFunc(available, func(a, b string) int { return delayedLast(p.state.Backend(a), p.state.Backend(b)) })
+	slices.SortStableFunc(available, func(a, b string) int { return p.delayedLast(p.state.Backend(a), p.state.Backend(b)) })
+	if rule.OtherSite {
+		available = p.remoteFirst(rule, primary, available)
+	}
 	if rule.Method == cluster.SyncFirst && len(available) > rule.Standbys {
 		available = available[:rule.Standbys]
 	}
-	// In strict mode, list unavailable standbys too, so that commits wait until enough of them return.
-	if rule.Strict && p.state.StrictSuspended.IsZero() && len(available) < rule.Standbys {
-		// An excluded standby is listed only if the cluster has no other, because an empty list would let
-		// commits complete without any standby.
-		excludedLast := func(a, b *cluster.Backend) int {
-			return cmp.Or(prefer(b.Preference.MayBeSynchronous(), a.Preference.MayBeSynchronous()), delayedLast(a, b))
-		}
-		for _, b := range slices.SortedStableFunc(slices.Values(p.syncStandbysFirst()), excludedLast) {
-			if len(available) < rule.Standbys && b.Name != primary && b.Agent != "" && !slices.Contains(available, b.Name) {
-				available = append(available, b.Name)
-			}
-		}
-	}
+	available = p.fillForStrict(rule, available, func(name string) bool { return name == primary })
 	order := func(name string) int {
 		return slices.IndexFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Name == name })
 	}
 	slices.SortFunc(available, func(a, b string) int { return order(a) - order(b) })
 	return &cluster.Chosen{Rule: rule, Num: min(rule.Standbys, len(available)), Names: available}
+}
+
+// delayedLast orders a standby last if it is delayed, or if its agent could not take part in a failover.
+func (p *pass) delayedLast(a, b *cluster.Backend) int {
+	last := func(b *cluster.Backend) bool { return p.delayed(b) || p.memberError(b.Name) != "" }
+	return prefer(last(a), last(b))
+}
+
+// fillForStrict adds unavailable standbys to names in strict mode, so that commits wait until enough of them return.
+// It adds no backend for which skip is true.
+func (p *pass) fillForStrict(rule cluster.SyncRule, names []string, skip func(string) bool) []string {
+	if !rule.Strict || !p.state.StrictSuspended.IsZero() {
+		return names
+	}
+	// An excluded standby is listed only if the cluster has no other, because an empty list would let commits
+	// complete without any standby.
+	excludedLast := func(a, b *cluster.Backend) int {
+		return cmp.Or(prefer(b.Preference.MayBeSynchronous(), a.Preference.MayBeSynchronous()), p.delayedLast(a, b))
+	}
+	for _, b := range slices.SortedStableFunc(slices.Values(p.syncStandbysFirst()), excludedLast) {
+		if len(names) < rule.Standbys && !skip(b.Name) && b.Agent != "" && !slices.Contains(names, b.Name) {
+			names = append(names, b.Name)
+		}
+	}
+	return names
 }
 
 // syncStandbysFirst returns all backends, starting with the current synchronous standbys.

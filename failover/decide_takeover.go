@@ -40,7 +40,7 @@ func resumeStrict(p *pass) {
 		return
 	}
 	if g := p.state.Guarantee; g != nil && g.Rule.Strict {
-		if !g.InForce || g.Num < g.Rule.Standbys || p.state.UpPrimary() == nil {
+		if !g.InForce || g.Num < g.Rule.Standbys || p.state.UpPrimary() == nil || p.lacksRemote(g) {
 			return
 		}
 		// The standbys from before the takeover stay recorded for a few seconds, which is not a return.

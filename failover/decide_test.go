@@ -28,7 +28,8 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 //	    address TEXT [by MEMBER], or sync first|any N LISTED NAME...
 //	decide [synchronous=on|strict|any] [mode=MODE] [after=SECONDS] [barrier-passed] [self=LEADER] [interval=SECONDS] [elected] [pair]
 //	    Calls Decide, prints its commands and applies them. With elected, the leader is new and has no earlier reports.
-//	    With pair, only m1 and m2 are voters.
+//	    With pair, only m1 and m2 are voters, and with five, m4 and m5 are too. other-site and standbys=N complete
+//	    synchronous. With configure, the leader adopts the virtual IPs in the reports.
 //
 // After each decide, a second call with the same reports must produce no command.
 //
@@ -113,6 +114,20 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 		in.Rule = &cluster.SyncRule{Strict: synchronous == "strict", Method: cluster.SyncFirst, Standbys: 1}
 		if synchronous == "any" {
 			in.Rule.Method = cluster.SyncAny
+		}
+	}
+	if d.HasArg("other-site") {
+		in.Rule.OtherSite = true
+	}
+	if in.Rule != nil {
+		d.MaybeScanArgs(t, "standbys", &in.Rule.Standbys)
+	}
+	if d.HasArg("five") {
+		in.Voters = append(in.Voters, "m4", "m5")
+	}
+	if d.HasArg("configure") {
+		for _, b := range s.state.Backends {
+			in.Backends = append(in.Backends, b.Spec())
 		}
 	}
 	var interval int

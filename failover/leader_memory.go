@@ -16,7 +16,7 @@ type Known struct {
 	Promoted     time.Time // when another server last became the primary; zero if not since this member started
 	Began        time.Time // when the current operation began
 	Phase        time.Time // when the phase or candidate of the operation last changed
-	// Fetching is when a limited catch-up (cluster.CatchUp.Limited) of the current operation began. It is zero if none has.
+	// Fetching is when a limited catch-up (cluster.CatchUp.Limited) of the current operation expires. It is zero if none has begun.
 	Fetching time.Time
 	// OldStarts is when a failover was aborted to let the lost primary restart. It is zero if none was
 	// aborted since the cluster last had a primary.
@@ -110,7 +110,7 @@ func (k Known) Learn(before, now *cluster.State, at time.Time) Known {
 		k.Began, k.Fetching = at, time.Time{}
 	}
 	if b != nil && b.CatchUp != nil && b.CatchUp.Limited && k.Fetching.IsZero() {
-		k.Fetching = at
+		k.Fetching = at.Add(fetchLimit(b.CatchUp))
 	}
 	if another || a != nil && (a.Phase != b.Phase || a.Candidate != b.Candidate) {
 		k.Phase = at

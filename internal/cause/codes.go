@@ -141,4 +141,6 @@ const (
 	RefusesLogins    Code = "refuses_logins"
 	NoStandbyAdmits  Code = "no_standby_admits"
 	FetchingForMatch Code = "fetching_for_match"
+	FetchingForSite  Code = "fetching_for_site"
+	NoRemoteStandby  Code = "no_remote_standby"
 )

@@ -13,6 +13,8 @@ var Wording = map[Code]string{
 	CertificateRejected: "the certificate of {primary} fails verification on member {member}",
 	RefusesLogins:       "it refuses every login with SQLSTATE {sqlstate}",
 	NoStandbyAdmits:     "no standby that could take over is known to accept logins",
+	NoRemoteStandby:     "no standby at another site is available to confirm commits",
+	FetchingForSite:     "{standby} is fetching WAL from {backend}, because it is at the site of the old primary",
 	FetchingForMatch:    "{standby} is fetching WAL from {backend}, because its host matches the databases better",
 
 	Superseded:         "{backend} is a primary on timeline {timeline}, and {primary} accepts no sessions",
