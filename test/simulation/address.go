@@ -50,7 +50,7 @@ func (m *member) startAddress() {
 
 // wantsAddress reports whether this member should have the virtual IP on its host now.
 func (m *member) wantsAddress() bool {
-	a := m.state.Address(virtualAddress)
+	a := m.state.Address(m.ownAddress())
 	return a != nil && a.Holder == m.name && (m.clock().Before(m.holder.End()) || m.sim.mutant == addressWithoutLease)
 }
 
@@ -71,9 +71,8 @@ func (m *member) keepAddress() {
 // assertAddresses checks every 100 ms that no host keeps the virtual IP for longer than S8 allows.
 func (s *sim) assertAddresses() {
 	s.after(100*time.Millisecond, s.assertAddresses)
-	now := s.latest().Address(virtualAddress)
 	for _, m := range s.members {
-		a := &m.address
+		a, now := &m.address, s.latest().Address(m.ownAddress())
 		switch {
 		case a.until <= s.now:
 		case s.now-a.seen > idleBound:
@@ -81,9 +80,9 @@ func (s *sim) assertAddresses() {
 		case (now == nil || now.Holder != m.name) && s.now-a.left > formerBound:
 			s.fail("S8: %s has the address, which was given to another %v ago", m.name, s.now-a.left)
 		}
-	}
-	if now != nil && now.Holder != "" {
-		s.assertHolderReaches(s.memberNamed(now.Holder))
+		if now != nil && now.Holder == m.name && s.shape.sites == nil { // a site may have no better holder
+			s.assertHolderReaches(m)
+		}
 	}
 }
 
@@ -113,6 +112,9 @@ func (s *sim) assertHolderReaches(holder *member) {
 func (s *sim) assertHeld(prev *cluster.State, c *cluster.Command, old bool) {
 	if c.Member != "" && s.servers[s.memberNamed(c.Member).host] == nil {
 		s.fail("S8: %s is a witness and gets the address", c.Member)
+	}
+	if c.Member != "" && s.memberNamed(c.Member).ownAddress() != c.Address {
+		s.fail("L5: %s gets the address %s of another site", c.Member, c.Address)
 	}
 	a := prev.Address(c.Address)
 	if a == nil || a.Holder == "" || a.Holder == c.Member {

@@ -17,6 +17,7 @@
 //	raft.go         elections, log replication, membership, wiped disks
 //	leader.go       leadership confirmation, lease grants, the reconcile loop
 //	member.go       lease requests, reports, probes
+//	sites.go        data centers: their loss, isolation and return, and the rules L1 to L3 and L5
 //	client.go       a client's writes through a member
 //	server.go       PostgreSQL: WAL, timelines, promotion, crashes, freezes
 //	stream.go       PostgreSQL's streaming and synchronous replication

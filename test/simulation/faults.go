@@ -19,6 +19,10 @@ func (s *sim) planFaults() {
 		s.after(s.healed-time.Second, s.restoreDisk)
 		return
 	}
+	if s.shape.siteLoss != noSiteLoss {
+		s.after(siteLossAt, s.loseOnce)
+		return
+	}
 	for range s.shape.faults {
 		s.after(s.between(3*time.Second, s.healed), s.fault)
 	}
@@ -84,6 +88,8 @@ func (s *sim) fault() {
 	switch n := s.rng.IntN(100); {
 	case s.shape.links:
 		s.breakLink(host, (host+1+s.rng.IntN(len(s.members)-1))%len(s.members))
+	case s.shape.sites != nil && s.chance(0.4):
+		s.siteFault(s.siteOf(host))
 	case n < 15 && v != nil:
 		v.crash()
 	case n < 24 && v != nil:
@@ -129,6 +135,11 @@ func (s *sim) breakLink(a, b int) {
 
 // powerOff turns a host off, with its pgproxy and its server, and schedules it to be turned on again.
 func (s *sim) powerOff(host int) {
+	s.cutPower(host)
+	s.after(s.between(time.Second, 8*time.Second), func() { s.powerOn(host) })
+}
+
+func (s *sim) cutPower(host int) {
 	m, v := s.members[host], s.servers[host]
 	s.trace("h%d: powered off", host+1)
 	m.crash()
@@ -140,7 +151,6 @@ func (s *sim) powerOff(host int) {
 	if m.keeper != nil {
 		m.keeper.host.PowerOff()
 	}
-	s.after(s.between(time.Second, 8*time.Second), func() { s.powerOn(host) })
 }
 
 func (s *sim) powerOn(host int) {
@@ -151,7 +161,7 @@ func (s *sim) powerOn(host int) {
 }
 
 // wipe crashes a member, erases its disk and restarts it. It does nothing unless all members are voters and
-// the other two are running, because the cluster survives only one such loss at a time.
+// the others are running, because the cluster survives only one such loss at a time.
 func (s *sim) wipe(m *member) {
 	voters := s.committed[len(s.committed)-1].voters
 	for _, o := range s.members {

@@ -282,8 +282,11 @@ func (m *member) report() cluster.Report {
 	r := cluster.Report{
 		Member: m.name, Witness: m.agent == nil, Format: cluster.Format, Up: now.Sub(m.since), Epoch: m.state.Epoch,
 		BarrierAcknowledged: m.barrierAcknowledged,
-		Links:               []cluster.Link{{Address: virtualAddress, Carrier: m.sim.links.carrier(m.host), Gateway: true}},
+		Links:               []cluster.Link{{Address: m.ownAddress(), Carrier: m.sim.links.carrier(m.host), Gateway: true}},
 		MemberLinks:         m.sim.links.report(m.host),
+	}
+	if m.sim.mutant != labelsIgnored {
+		r.Site = m.sim.siteOf(m.host)
 	}
 	m.everyServer(func(v *server) {
 		if g := m.probes[v.name]; g != nil && !g.at.IsZero() {

@@ -40,6 +40,9 @@ func (s *sim) carry(from, to int, f func()) {
 		return
 	}
 	delay := s.between(100*time.Microsecond, 2*time.Millisecond)
+	if s.siteOf(from) != s.siteOf(to) {
+		delay += siteDelay
+	}
 	if s.now < s.healed && s.chance(s.shape.late) {
 		delay = s.between(0, 1500*time.Millisecond)
 	}

@@ -30,6 +30,8 @@ type truth struct {
 	meddled    bool                  // an operator has promoted a server without using pgproxy
 	relisted   []time.Duration       // times at which an operator changed synchronous_standby_names
 	count      map[string]int        // number of occurrences of each event, for the statistics
+
+	acknowledgedAt time.Duration // time of the last acknowledged write
 }
 
 type ack struct {
@@ -87,6 +89,8 @@ func (s *sim) acknowledged(m *member, id uint64, backend string, timeline uint32
 	if s.disks == nil { // the DRBD model tracks acknowledged writes itself
 		s.truth.acks[id] = ack{m.name, backend, timeline, s.now}
 	}
+	s.assertOffSite(id, backend)
+	s.truth.acknowledgedAt = s.now
 	s.truth.count["acknowledged"]++
 }
 
@@ -173,6 +177,7 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 		s.disks.assertChange(prev, next, c)
 	}
 	s.assertForsaken(prev, next, c)
+	s.assertChosen(next, c)
 	switch c.Kind {
 	case cluster.KindBegin:
 		if c.Operation == cluster.Failover && prev.Primary == c.Backend {
@@ -180,6 +185,12 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 		}
 	case cluster.KindAdoptPrimary:
 		s.assertAdopted(prev, next, c)
+	case cluster.KindConfigure:
+		for _, a := range prev.Addresses {
+			if a.Holder != "" && next.Address(a.Address) == nil { // its site has no voter
+				s.memberNamed(a.Holder).address.left = s.now
+			}
+		}
 	case cluster.KindUpgraded:
 		s.assertUpgraded(prev)
 	case cluster.KindDowngrade:
@@ -395,14 +406,15 @@ func (s *sim) unhealthyReason() string {
 		if m.agent != nil && !m.mayWrite(p.name, p.timeline) {
 			return m.name + " holds no lease on " + p.name
 		}
-		if has, a := m.address.until > s.now, state.Address(virtualAddress); a == nil || has != (a.Holder == m.name) {
+		has, a := m.address.until > s.now, state.Address(m.ownAddress())
+		if a == nil && m.agent != nil || has != (a != nil && a.Holder == m.name) {
 			return m.name + " has the address, or lacks it"
 		}
 	}
 	if s.disks != nil {
 		return s.disks.unhealthyReason()
 	}
-	return ""
+	return s.siteUnhealthyReason()
 }
 
 // assertEnd checks at the end of a run that the primary has all acknowledged writes and that the WAL of its

@@ -57,10 +57,13 @@ type server struct {
 	receiver *receiver
 	senders  []*sender
 	waits    []*wait
-	byHand   bool              // an operator promoted the server without using pgproxy
-	list     string            // value of synchronous_standby_names
-	names    cluster.SyncNames // the parsed list, without this server's own name
-	waiting  bool              // the checkpointer's flag that makes commits wait for standbys
+	// cannotFetch is true if the server cannot stream from a standby.
+	cannotFetch bool
+
+	byHand  bool              // an operator promoted the server without using pgproxy
+	list    string            // value of synchronous_standby_names
+	names   cluster.SyncNames // the parsed list, without this server's own name
+	waiting bool              // the checkpointer's flag that makes commits wait for standbys
 }
 
 // wait is a commit that has not been acknowledged yet.

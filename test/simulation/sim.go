@@ -62,6 +62,8 @@ type shape struct {
 	excludes bool          // the last server has failover_priority 0
 	restores bool          // the only fault is a restored disk
 	upgrades bool          // an operator requests a major upgrade
+	sites    []string      // the site of each host, or nil
+	siteLoss siteLoss      // the only fault of a run with sites, or noSiteLoss
 }
 
 // excludingSeeds is the bit of a seed that sets shape.excludes. The other bits choose the run as usual.
@@ -72,6 +74,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	restores, seed := seed&restoreSeeds != 0, seed&^restoreSeeds
 	consumes, seed := seed&consumerSeeds != 0, seed&^consumerSeeds
 	upgrades, seed := seed&upgradeSeeds != 0, seed&^upgradeSeeds
+	sites, seed := seed&siteSeeds != 0, seed&^siteSeeds
 	s := &sim{seed: seed, mutant: m, rng: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), out: out}
 	s.shape = s.drawShape()
 	s.shape.rule = s.drawRule()
@@ -80,9 +83,13 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 		s.shape.sync, s.shape.meddling, s.shape.faults = "", false, s.shape.faults/3
 	}
 	s.healed = 16*time.Second + s.between(0, 10*time.Second)
+	hosts := 3
+	if sites {
+		hosts = s.drawSites()
+	}
 	s.disks = newDisks(s)
 	s.links = newLinks(s)
-	s.net = newNetwork(3)
+	s.net = newNetwork(hosts)
 	s.states = []*cluster.State{{Format: cluster.Format}}
 	s.changedAt = []time.Duration{0}
 	s.truth = newTruth()
@@ -90,7 +97,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 		s.consumer = new(consumer)
 		s.consume()
 	}
-	for i := range 3 {
+	for i := range hosts {
 		if i < s.shape.servers {
 			s.servers = append(s.servers, newServer(s, i))
 		} else {

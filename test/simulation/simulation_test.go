@@ -74,6 +74,9 @@ func TestSchedules(t *testing.T) {
 			restoreSeeds+guaranteedSeeds+uint64(n)+*first, consumerSeeds+uint64(n)+*first, consumerSeeds+guaranteedSeeds+uint64(n)+*first,
 			upgradeSeeds+uint64(n)+*first, upgradeSeeds+guaranteedSeeds+uint64(n)+*first)
 	}
+	for n := range count / 16 {
+		more = append(more, siteSeeds+uint64(n)+*first, siteSeeds+guaranteedSeeds+uint64(n)+*first, siteSeeds+excludingSeeds+guaranteedSeeds+uint64(n)+*first)
+	}
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
 			for failed.Load() < int64(*most) {
@@ -110,6 +113,7 @@ func TestSchedules(t *testing.T) {
 		"acknowledged", "lost", "promotions", "abandon", "begin", "end", "mark rebuild", "recover", "recovered", "sync",
 		"agent: rewind", "agent: rebuild", "agent: fence", "agent: kill", "agent: stop cleanly", "agent: restart as primary",
 		"members wiped", "leaders", "burdened", "trouble", "catch up", "restored", "slot lost", "slot survived",
+		"site off", "site isolated", "site unprotected", "catch up at the site", "stayed at the site", "left the site", "survived a site",
 		"upgraded", "downgrade", "rollback by restart", "rollback by promote",
 		"disk: given", "disk: go alone", "disk: rejoin", "disk: cut", "disk: abandon", "disk: unfence-peer", "split brains",
 	} {

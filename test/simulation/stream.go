@@ -50,7 +50,7 @@ func (v *server) stream() {
 		return
 	}
 	from := s.server(v.source)
-	if from == nil || from == v {
+	if from == nil || from == v || v.cannotFetch && from.standby {
 		return
 	}
 	timeline, end := v.timeline, len(v.log)
