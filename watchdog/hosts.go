@@ -79,6 +79,7 @@ func (w *Watchdog) loadHosts(n *node) {
 	if state, _, err := n.finalState(); err == nil { // Raft itself reports damaged files
 		w.useHosts(&state)
 		w.stored.Store(&state)
+		w.changed.Notify()
 	}
 }
 

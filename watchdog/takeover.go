@@ -65,6 +65,11 @@ func (w *Watchdog) PlanTakeover(ctx context.Context) (TakeoverPlan, error) {
 	if b := s.State.BackendOf(w.deps.Name); b != nil && (b.Rebuild || b.Status == cluster.StatusRecovering) {
 		return TakeoverPlan{}, fmt.Errorf("%s needs a rebuild and cannot become the primary", b.Name)
 	}
+	for _, b := range s.State.Backends {
+		if _, probed := seen[b.Name]; !probed && w.deps.ProbeAll != nil {
+			return TakeoverPlan{}, fmt.Errorf("%s has not been probed, so its WAL cannot be compared; repeat the command, or else restart pgproxy here", b.Name)
+		}
+	}
 	standbys, err := s.Compare(seen, empty)
 	if err != nil {
 		return TakeoverPlan{}, err

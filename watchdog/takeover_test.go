@@ -1,6 +1,7 @@
 package watchdog
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -109,6 +110,21 @@ func TestTakeoverOfTheLastOfThree(t *testing.T) {
 		if took := time.Since(began); took >= testStartWait {
 			t.Errorf("h3 has voted after %v", took)
 		}
+	})
+}
+
+// TestTakeoverNeedsAProbeOfEachServer checks that a server without a probe does not count as silent.
+func TestTakeoverNeedsAProbeOfEachServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := withServers(t, func(g *group) {
+			g.members["h2"].deps.ProbeAll = func(context.Context) map[string]cluster.Observation {
+				return map[string]cluster.Observation{"h1": {}, "h2": {}}
+			}
+		}, "h1", "h2", "h3")
+		h2 := g.members["h2"]
+		h2.cutOff()
+		g.until("h2 has no majority", func() bool { return !h2.quorum() && time.Since(h2.LeaseEnd()) > time.Second })
+		wantError(t, h2.Takeover(t.Context(), true, ""), "h3 has not been probed")
 	})
 }
 

@@ -39,7 +39,8 @@ type Deps struct {
 	// Probe probes the given backend and inspects the local server. It returns when both are done or ctx
 	// ends. If login is true, the probe must open a new session. Probe may be nil.
 	Probe func(ctx context.Context, backend string, login bool)
-	// ProbeAll probes all backends, so that a takeover can compare them. It is nil if pgproxy promotes no server.
+	// ProbeAll probes all backends, so that a takeover can compare them. It omits a backend that it could not
+	// probe. ProbeAll is nil if pgproxy promotes no server.
 	ProbeAll func(ctx context.Context) map[string]cluster.Observation
 	// Cancel cancels the running query of the client session with the given cancel key, if that session is on
 	// this member. A result of true means that the cancel request was sent to the server. Cancel is nil if

@@ -227,14 +227,23 @@ func (s *stack) probe(ctx context.Context, backend string, login bool) {
 	both.Wait()
 }
 
-// probeAll probes all backends at once, and inspects the local server.
+// probeAll probes all backends at once, and inspects the local server. It omits a backend that it could not probe.
 func (s *stack) probeAll(ctx context.Context) map[string]cluster.Observation {
+	targets := s.targets(s.running.Load())
+	results, failures := make([]cluster.Observation, len(targets)), make([]error, len(targets))
 	var all sync.WaitGroup
-	for _, b := range s.running.Load().Backends {
-		all.Go(func() { s.probe(ctx, b.Name, false) })
+	all.Go(func() { s.host.inspect(ctx) })
+	for i, t := range targets {
+		all.Go(func() { results[i], failures[i] = s.monitor.Probe(ctx, t.Name) })
 	}
 	all.Wait()
-	return s.monitor.Observations()
+	seen := make(map[string]cluster.Observation)
+	for i, t := range targets {
+		if failures[i] == nil {
+			seen[t.Name] = results[i]
+		}
+	}
+	return seen
 }
 
 // nudgeOnProbeChange sends a report to the leader immediately whenever the probe results change in a way that

@@ -313,13 +313,14 @@ func (s *stack) watchTargets(ctx context.Context) error {
 }
 
 // targets returns the backends to probe: those in the configuration file, plus those that are only in the
-// cluster state.
+// cluster state. A member that has restarted without a majority uses its last known state, because a takeover must
+// compare all servers.
 func (s *stack) targets(now *activeConfig) []health.Target {
 	var all []health.Target
 	for _, spec := range now.specs {
 		all = append(all, health.Target{Name: spec.Name, Address: spec.Address})
 	}
-	for _, b := range s.watchdog.State().Backends {
+	for _, b := range s.watchdog.LastKnownState().Backends {
 		if !slices.ContainsFunc(now.specs, func(c cluster.Spec) bool { return c.Name == b.Name }) {
 			all = append(all, health.Target{Name: b.Name, Address: b.Address})
 		}
