@@ -250,6 +250,8 @@ func (v *server) start(ready func(ok bool)) {
 	v.backup = false
 	v.clean = false
 	v.pending, v.waits, v.senders, v.receiver = nil, nil, nil, nil
+	v.waitFor(v.list) // a crash may have preceded the reload
+	v.waiting = v.list != ""
 	v.sim.trace("server %s: starts, standby %t, timeline %d, %d records", v.name, v.standby, v.timeline, len(v.log))
 	v.in(v.sim.between(100*time.Millisecond, 600*time.Millisecond), func() {
 		v.starting = false
