@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -20,11 +21,13 @@ const RoundTrip = 40 * time.Millisecond
 const (
 	tunnel      = "wan" // name of the TUN device
 	tunnelTable = 100   // routing table whose only route leads into the TUN device
-	// queueLength is the number of packets that can be in transit. It exceeds the largest TCP window, so that a base
-	// backup does not displace heartbeats.
+	// queueLength is the number of packets that can be in transit. It holds many TCP windows.
 	queueLength = 16384
-	ipv4Header  = 20
-	mtu         = 1500
+	// receiveBuffers is net.ipv4.tcp_rmem at a site. It limits a connection to about 20 MB/s, so that a base backup
+	// queues too few packets to delay a heartbeat.
+	receiveBuffers = "4096 131072 1048576"
+	ipv4Header     = 20
+	mtu            = 1500
 )
 
 // router delays the packets between sites, because not every kernel has netem. The switch's namespace routes them into
@@ -102,6 +105,7 @@ func divert(bridge string) error {
 // receive queues packets until the device is closed.
 func (r *router) receive(inTransit chan<- packet) {
 	defer close(inTransit)
+	preferThread()
 	for buffer := make([]byte, mtu); ; {
 		n, err := r.device.Read(buffer)
 		if err != nil {
@@ -114,10 +118,18 @@ func (r *router) receive(inTransit chan<- packet) {
 }
 
 func (r *router) deliver(inTransit <-chan packet) {
+	preferThread()
 	for p := range inTransit {
 		time.Sleep(time.Until(p.due))
 		_, _ = r.device.Write(p.data) // fails only after stop
 	}
+}
+
+// preferThread gives the goroutine a thread with a high priority, which ends with it. A router that waits for a CPU
+// would look like a broken link.
+func preferThread() {
+	runtime.LockOSThread()
+	_ = unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), -20) // some environments forbid this
 }
 
 func (r *router) stop() error {

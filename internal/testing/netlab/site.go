@@ -64,7 +64,7 @@ func (s *Site) Add(name string, addresses ...string) (*Host, error) {
 	if err := h.Do(func() error { return netlink.RouteAdd(&netlink.Route{Gw: s.gateway.Addr().AsSlice()}) }); err != nil {
 		return nil, fmt.Errorf("add default route of host %s: %w", name, err)
 	}
-	return h, nil
+	return h, h.Do(func() error { return writeSysctl("net/ipv4/tcp_rmem", receiveBuffers) })
 }
 
 // Isolate silently drops all packets between the site and the other sites. Its hosts still reach each other and
