@@ -42,7 +42,7 @@ type Consumers struct {
 func StartConsumers(ctx context.Context, cluster *rig.Cluster) (c *Consumers, err error) {
 	password := rand.Text()
 	c = &Consumers{cluster: cluster, stopStream: func() {}, conninfo: fmt.Sprintf(
-		"host=%s port=%d dbname=%s user=cdc password=%s connect_timeout=2 tcp_user_timeout=10000", cluster.VIP, rig.ProxyPort, pgserver.AppDatabase, password)}
+		"host=%s port=%d dbname=%s user=cdc password=%s connect_timeout=2 tcp_user_timeout=10000", strings.Join(cluster.VIPs(), ","), rig.ProxyPort, pgserver.AppDatabase, password)}
 	r := &Run{Cluster: cluster}
 	primary, err := r.currentPrimary(ctx)
 	if err != nil {

@@ -133,14 +133,14 @@ var faults = []fault{
 	}},
 	{"pair-cut", func(t target) injection {
 		return injection{
-			what: t.host.Name + " and " + t.other.Name + " are cut from each other", part: "network",
+			what: t.host.Name + " and " + t.other.Name + " are cut from each other", part: "network", peer: t.other,
 			begin: func(context.Context) error { return t.host.Net.CutFrom(t.other.Net, netlab.Both) },
 			end:   func(context.Context) error { return t.host.Net.Heal() },
 		}
 	}},
 	{"one-way", func(t target) injection {
 		return injection{
-			what: "what " + t.host.Name + " sends to " + t.other.Name + " is lost", part: "network",
+			what: "what " + t.host.Name + " sends to " + t.other.Name + " is lost", part: "network", peer: t.other,
 			begin: func(context.Context) error { return t.host.Net.CutFrom(t.other.Net, netlab.Out) },
 			end:   func(context.Context) error { return t.host.Net.Heal() },
 		}

@@ -41,6 +41,10 @@ type injection struct {
 	persists bool      // after lasts, the fault continues until writes have returned
 	waits    wait      // set if the fault stops writes on every installation
 
+	// These fields matter only on an installation with sites.
+	alsoAffects []*rig.Host // further affected hosts
+	peer        *rig.Host   // the other end of a broken link of host
+
 	// then lists the injections that follow this routine work in place of a random fault.
 	then []injection
 	// afterwards runs after the cluster has recovered from all injections of the round. It may be nil.

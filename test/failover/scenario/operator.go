@@ -21,8 +21,9 @@ type operator struct {
 	*Run
 	chaos *Chaos
 
-	waits   wait      // the listed situation that the round's faults create, or ""
-	dueFrom time.Time // the time from which writesReturn counts
+	limit   time.Duration // see outageLimit
+	waits   wait          // the listed situation that the round's faults create, or ""
+	dueFrom time.Time     // the time from which limit counts
 
 	tookOver, acceptedLoss bool
 	switchedOff            []*rig.Host          // by the operator or by a fence device
@@ -32,9 +33,10 @@ type operator struct {
 // attend injects the faults, and returns when they have ended and writes have returned.
 func (o *operator) attend(ctx context.Context, all []injection) error {
 	all = slices.Clone(all)
+	o.limit = o.chaos.outageLimit(all)
 	var postponed []injection
 	for i, s := range all {
-		o.waits = cmp.Or(o.waits, o.chaos.allowedWait(s, o.Servers(), o.Primary))
+		o.waits = cmp.Or(o.waits, o.chaos.waitWithSites(s, o.Hosts, o.Primary), o.chaos.allowedWait(s, o.Servers(), o.Primary))
 		if s.end == nil && !s.persists {
 			continue
 		}
@@ -137,7 +139,7 @@ func (o *operator) intervene(ctx context.Context, active []injection) (advised b
 	}
 	hosts := slices.DeleteFunc(slices.Clone(o.Servers()), func(h *rig.Host) bool { return h.IsOff() })
 	if active != nil {
-		hosts = except(hosts, active[0].host)
+		hosts = active[0].unaffected(hosts)
 	}
 	last := o.lastAcked().Server
 	wasPrimary := func(h *rig.Host) bool { return strings.HasPrefix(last, h.IP+"/") }

@@ -66,7 +66,8 @@ func (o *operator) statusOfAll(ctx context.Context) string {
 var rebuildAdvice = regexp.MustCompile(`pgproxy recover|an operator must (inspect|decide)`)
 
 // tend takes the steps that follow the end of a fault: it switches hosts on, corrects a differing key that keeps the
-// cluster from recovering, and rebuilds the servers for which status asks. It returns the problems that remain.
+// cluster from recovering, and rebuilds the servers or moves the primary if status asks for that. It returns the
+// problems that remain.
 func (o *operator) tend(ctx context.Context) error {
 	if !o.tookOver {
 		if err := each(o.Hosts, (*rig.Host).SwitchOn); err != nil {
@@ -96,11 +97,14 @@ func (o *operator) tend(ctx context.Context) error {
 		if rebuildAdvice.MatchString(p.Reason) && o.hasLasted(p.Node, patience) {
 			return errors.Join(errors.New(p.Reason), o.run(ctx, leader, "recover", p.Node, "--yes"))
 		}
+		if p.Kind == "site_majority" && o.hasLasted(p.Kind, patience/2) {
+			return errors.Join(errors.New(p.Reason), o.returnPrimary(ctx))
+		}
 		if p.Kind == "slot_lost" && o.chaos.slots != nil { // see checkConsumers
 			continue
 		}
 		// A new problem is a note at first, but the next round must not begin without a synchronous standby.
-		if !key.explains(p) && (i < len(v.Trouble) || p.Kind == "unprotected") {
+		if !key.explains(p) && (i < len(v.Trouble) || p.Kind == "unprotected" || strings.HasPrefix(p.Kind, "site_")) {
 			err = errors.Join(err, fmt.Errorf("status shows %s %s: %s", p.Kind, p.Node, p.Reason))
 		}
 	}

@@ -224,7 +224,7 @@ func (r *Run) locateRoles(ctx context.Context) error {
 
 // throughVIP returns the configuration of a client that connects to the virtual IP.
 func (r *Run) throughVIP() *pgx.ConnConfig {
-	return r.ClientConfig(r.VIP, rig.ProxyPort, connectTimeout)
+	return r.ServiceConfig(connectTimeout)
 }
 
 // prepareTable creates the writers' table through the virtual IP.
@@ -258,7 +258,7 @@ func (r *Run) settle(ctx context.Context) error {
 }
 
 // settled returns nil if the cluster is healthy: there is one primary and all other servers stream from it,
-// one host holds the virtual IP, there is a leader, every member is part of the majority, and the holder
+// one host holds each virtual IP, there is a leader, every member is part of the majority, and the holder
 // reports all servers as up. Otherwise the error describes the first unmet condition.
 func (r *Run) settled(ctx context.Context) error {
 	for _, h := range r.Hosts {
@@ -285,15 +285,17 @@ func (r *Run) settled(ctx context.Context) error {
 			return fmt.Errorf("%s does not stream from %s", h.Name, primaries[0].Name)
 		}
 	}
-	holders, err := r.Holders()
-	if err != nil {
-		return err
-	}
-	if len(holders) > 1 {
-		return late.Wrong(fmt.Errorf("%d hosts have the address: %s", len(holders), names(holders)))
-	}
-	if len(holders) == 0 {
-		return errors.New("no host has the address")
+	for _, vip := range r.VIPs() {
+		holders, err := r.HoldersOf(vip)
+		if err != nil {
+			return err
+		}
+		if len(holders) > 1 {
+			return late.Wrong(fmt.Errorf("%d hosts have the address %s: %s", len(holders), vip, names(holders)))
+		}
+		if len(holders) == 0 {
+			return fmt.Errorf("no host has the address %s", vip)
+		}
 	}
 	if r.Cluster.Leader(ctx) == nil {
 		return errors.New("no member leads")

@@ -17,7 +17,7 @@ import (
 // where pgproxy waits for one, and checks more rules:
 //
 //  12. Writes return within 20 s, even while a single fault lasts, unless the manual lists the situation. In that case
-//     they return after the operator's steps.
+//     they return after the operator's steps. With sites, the limit after the loss of a site, host or server is 10 s.
 //  13. A fence device switches off only a host that a fault affects, and never both hosts.
 //  14. Status names a key that differs on one host.
 //  15. With a subscriber, each consumer has exactly the primary's rows, unless pgproxy reports its slot as lost.
@@ -44,19 +44,22 @@ func NewSiteChaos(seed uint64, plan site.Plan, log func(format string, args ...a
 func SiteOptions(s site.Site) rig.Options {
 	o := rig.Options{
 		Servers: s.Servers(), Witness: s[site.Hosts] == "witness", Fence: s[site.Hosts] == "fence", Priority: s.Priority(),
-		Networks: s[site.Networks] == "three-networks", OwnHostOnly: s[site.Files] == "own-files",
+		Networks: s[site.Networks] == "three-networks", OwnHostOnly: s[site.Files] == "own-files", Sites: sitePlans(s),
 	}
 	o.InitRules = o.OwnHostOnly
 	o.Outside, o.ConfigFile = true, true // as on Debian, so that a host keeps its configuration without its data
 	o.Gateway = o.Networks               // as docs/networks.md asks
 	if s.TwoMembers() {
 		o.Watchdog = "two_hosts: " + s[site.Hosts] + "\n"
-	} else if o.OwnHostOnly {
+	} else if o.OwnHostOnly && !s.HasSites() {
 		o.Watchdog = "two_hosts: primary_continues\n" // as init writes it; it applies while the cluster passes through two members
 	}
 	mode := s[site.Synchronous]
 	if mode == "any" {
 		mode = "on, synchronous_method: any"
+	}
+	if s.HasSites() && mode != "off" {
+		mode += ", synchronous_site: other"
 	}
 	if s.SubscriberVersion() != 0 {
 		mode, o.Settings = mode+", logical_slots: all", map[string]string{"wal_level": "logical"}

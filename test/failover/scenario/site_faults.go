@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -52,7 +53,8 @@ var siteFaults = []fault{
 		standby := t.standby()
 		return injection{
 			what: "the pgproxy of " + standby.Name + " is stopped, and " + t.Primary.Name + " loses power later",
-			part: "pgproxy of " + standby.Name, host: t.Primary, mayReplace: t.Primary.Name, persists: true, lasts: 2 * persistsAtLeast,
+			part: "pgproxy of " + standby.Name, host: t.Primary, alsoAffects: []*rig.Host{standby},
+			mayReplace: t.Primary.Name, persists: true, lasts: 2 * persistsAtLeast,
 			begin: func(ctx context.Context) error {
 				err := standby.StopMember(ctx)
 				sleep(ctx, persistsAtLeast)
@@ -94,12 +96,16 @@ var siteFaults = []fault{
 	{"remove-and-add", removeAndAdd},
 	{"config-set", setGoodValues},
 	{"config-fatal", setFatalValues},
+	{siteLost, loseSite},
+	{siteIsolated, isolateSite},
+	{siteBooted, bootSiteAlone},
 }
 
 // Menu implements site.Menu.
 func Menu(s site.Site) (first, rest []string) {
 	for _, f := range siteFaults {
-		if (f.name != "slow-fence" || s[site.Hosts] == "fence") && (f.name != "second-failure" || s.Servers() == 5) {
+		if (f.name != "slow-fence" || s[site.Hosts] == "fence") && (f.name != "second-failure" || s.Servers() == 5) &&
+			(!slices.Contains(wholeSite, f.name) || s.HasSites()) {
 			first = append(first, f.name)
 		}
 	}

@@ -188,7 +188,7 @@ func (o *operator) checkConsumers(ctx context.Context, injections []injection) e
 }
 
 // severalHosts lists the faults that affect more than one host.
-var severalHosts = []string{"power-cut", "switch-rebooted", "second-failure", "takeover"}
+var severalHosts = append([]string{"power-cut", "switch-rebooted", "second-failure", "takeover"}, wholeSite...)
 
 // excuseLoss returns the reason why rule 16 allows the loss of a slot in this round, or "" if it does not.
 func (o *operator) excuseLoss(slot string, injections []injection) string {

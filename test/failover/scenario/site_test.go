@@ -13,7 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
 )
 
-// TestDrawsCoverPairs checks the promise of docs/dev/testing.md: 25 installations contain every possible pair of
+// TestDrawsCoverPairs checks the promise of docs/dev/testing.md: 30 installations contain every possible pair of
 // values, and every possible pair of a value and one of siteFaults. Every basic fault occurs too.
 func TestDrawsCoverPairs(t *testing.T) {
 	record := func(pairs map[[2]string]bool, s site.Site, faults []string) {
@@ -33,7 +33,7 @@ func TestDrawsCoverPairs(t *testing.T) {
 	}
 	for seed := uint64(1); seed <= 3; seed++ {
 		got := map[[2]string]bool{}
-		for _, p := range site.Draw(seed, 25, 6, Menu) {
+		for _, p := range site.Draw(seed, 30, 6, Menu) {
 			record(got, p.Site, p.Faults)
 		}
 		for pair := range want {

@@ -85,12 +85,12 @@ func (c *Chaos) allowedWait(s injection, servers []*rig.Host, primary *rig.Host)
 func (o *operator) checkOutage() error {
 	outage := longestOutage(o.Writer.Attempts(), o.dueFrom)
 	switch {
-	case outage <= writesReturn:
+	case outage <= o.limit:
 		o.Log("  no writes for %.1f s", outage.Seconds())
 	case o.waits != "":
 		o.Log("  no writes for %.1f s, as the manual says: %s", outage.Seconds(), o.waits)
 	default:
-		return fmt.Errorf("rule 12: %w", &late.Error{Bound: writesReturn, Err: fmt.Errorf("writes returned after %.1f s", outage.Seconds())})
+		return fmt.Errorf("rule 12: %w", &late.Error{Bound: o.limit, Err: fmt.Errorf("writes returned after %.1f s", outage.Seconds())})
 	}
 	return nil
 }

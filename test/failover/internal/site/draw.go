@@ -21,7 +21,7 @@ type pair [2]string
 
 // A series of this many installations, with at least Rounds rounds each, contains every possible pair.
 const (
-	Series = 25
+	Series = 30
 	Rounds = 6
 )
 

@@ -21,6 +21,7 @@ const (
 	Difference
 	Subscriber
 	Reads
+	DataCenters
 	properties
 )
 
@@ -34,6 +35,7 @@ var values = [properties][]string{
 	Difference:  {"same", "lease-differs", "mode-differs", "two_hosts-differs"},
 	Subscriber:  {"no-subscriber", "subscriber-17", "subscriber-18"},
 	Reads:       {"plain-reads", "prepared-reads"},
+	DataCenters: {"one-site", "two-sites", "three-sites"},
 }
 
 // Parse is the inverse of String. It accepts the values in any order, and omitted properties have their defaults.
@@ -54,9 +56,11 @@ func Parse(name string) (s Site, err error) {
 	return s, nil
 }
 
-// String returns the values, without "no-subscriber" and "plain-reads". The result also seeds the faults of the site.
+// String returns the values, without "no-subscriber", "plain-reads" and "one-site". The result also seeds the faults of
+// the installation.
 func (s Site) String() string {
-	return strings.Join(slices.DeleteFunc(s[:], func(v string) bool { return v == values[Subscriber][0] || v == values[Reads][0] }), "/")
+	omitted := []string{values[Subscriber][0], values[Reads][0], values[DataCenters][0]}
+	return strings.Join(slices.DeleteFunc(s[:], func(v string) bool { return slices.Contains(omitted, v) }), "/")
 }
 
 // SubscriberVersion returns the major version of PostgreSQL on a site with a subscriber, or 0 if it has none.
@@ -73,6 +77,12 @@ func (s Site) contradiction() string {
 		return "pgproxy ignores watchdog.two_hosts in external mode"
 	case s[Priorities] == "excluded" && s.Servers() == 2 && s[Synchronous] != "off":
 		return "the only standby is excluded, so it cannot be synchronous"
+	case s.HasSites() && (s.TwoMembers() || s[Difference] == "mode-differs"):
+		return "sites need three members and managed mode"
+	case s.HasSites() && s[Networks] == "three-networks":
+		return "the rig has only one network between sites"
+	case s[DataCenters] == "two-sites" && s[Hosts] == "three" && s[Priorities] == "excluded" && s[Synchronous] != "off":
+		return "the only standby at the other site is excluded, so it cannot be synchronous"
 	}
 	return ""
 }
@@ -90,6 +100,21 @@ func (s Site) Servers() int {
 
 // TwoMembers reports whether there are two hosts and no witness. s[Hosts] is then the value of watchdog.two_hosts.
 func (s Site) TwoMembers() bool { return s.Servers() == 2 && s[Hosts] != "witness" }
+
+// HasSites reports whether the hosts stand in several data centers, which pgproxy calls sites.
+func (s Site) HasSites() bool { return s[DataCenters] != values[DataCenters][0] }
+
+// HostsBySite returns the names of the hosts in each data center, or nil if there is only one.
+func (s Site) HostsBySite() [][]string {
+	return map[[2]string][][]string{
+		{"two-sites", "three"}:     {{"h1", "h2"}, {"h3"}},
+		{"two-sites", "five"}:      {{"h1", "h2", "h3"}, {"h4", "h5"}},
+		{"two-sites", "witness"}:   {{"h1", "w1"}, {"h2"}},
+		{"three-sites", "three"}:   {{"h1"}, {"h2"}, {"h3"}},
+		{"three-sites", "five"}:    {{"h1", "h2"}, {"h3", "h4"}, {"h5"}},
+		{"three-sites", "witness"}: {{"h1"}, {"h2"}, {"w1"}},
+	}[[2]string{s[DataCenters], s[Hosts]}]
+}
 
 // Priority returns the values of failover_priority that differ from the default, by host name.
 func (s Site) Priority() map[string]int {
