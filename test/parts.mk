@@ -46,7 +46,7 @@ part-setups: build deps-test deps-failover
 	$(GOTEST) -p 1 $$(git grep -l '^//go:build !race' '*_test.go' | grep -v norace_test | sed 's|\(.*\)/.*|./\1|' | sort -u)
 
 part-failover: build deps-failover
-	$(GOTEST) -timeout 40m ./test/failover -skip '$(TWO_HOSTS)|^TestCables|^TestUpgrade|^TestProtectedSlot'
+	$(GOTEST) -timeout 40m ./test/failover -skip '$(TWO_HOSTS)|^TestCables|^TestUpgrade|^TestProtectedSlot|^TestSites'
 
 # The members run with the race detector through failovers, a switchover, a rebuild, reloads and a stop.
 part-member-races: deps-test deps-failover
@@ -55,6 +55,9 @@ part-member-races: deps-test deps-failover
 
 part-two-hosts: build deps-failover
 	$(GOTEST) -timeout 40m ./test/failover -run '$(TWO_HOSTS)'
+
+part-sites: build deps-failover
+	$(GOTEST) -timeout 40m ./test/failover -run '^TestSites'
 
 part-cables: build deps-failover
 	$(GOTEST) -timeout 40m ./test/failover -run '^TestCables'
