@@ -108,6 +108,9 @@ func (j *joining) checkSource(o *invite.Offer, theirs *configs.Config) error {
 	if theirs.Agent == nil || o.Postgres == nil {
 		return fmt.Errorf("%s manages no server; join through a host that does", o.Member)
 	}
+	if j.host.site != "" { // chooseVIP has checked the addresses of that site.
+		return nil
+	}
 	for _, address := range o.VIPs {
 		listed := slices.ContainsFunc(theirs.VIP, func(v vip.Config) bool { return v.Address == address })
 		if !listed && j.host.deviceFor(vip.Config{Address: address}) != "" {
