@@ -100,6 +100,9 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 		if len(d.otherMembers()) == 2 {
 			plan.Heading += " Two members will remain, so the loss of one can stop writes (watchdog.two_hosts: " + l.cfg.Watchdog.TwoHosts + "; see two-hosts.md)."
 		}
+		if d.lastAtSite() && len(d.self().VIP) > 0 {
+			plan.Heading += "\nWarning: no other host at the site " + d.self().Site + " can hold " + strings.Join(d.self().VIP, " and ") + ", so clients need another address."
+		}
 		for _, change := range changes {
 			plan.Heading += "\nWarning: " + change + "."
 		}
@@ -131,7 +134,7 @@ func (l *leaving) handOverSteps(d departure) (steps []Step) {
 	if d.server().Role == "primary" {
 		steps = append(steps, l.clusterStep("Switch over to "+d.successor(), l.switchAway))
 	}
-	if !d.self().Witness && len(l.cfg.VIP) > 0 {
+	if !d.self().Witness && len(l.cfg.VIP) > 0 && !d.lastAtSite() {
 		steps = append(steps, l.clusterStep("Move the virtual IPs that this host holds to another member", moveAddresses))
 	}
 	if l.server != nil {

@@ -60,6 +60,12 @@ func (d departure) otherMembers() []pcp.Member {
 	return slices.DeleteFunc(slices.Clone(d.cluster.Members), func(m pcp.Member) bool { return m.Name == d.member || !isMember(m) })
 }
 
+// lastAtSite reports whether this member has a site at which no other member serves clients.
+func (d departure) lastAtSite() bool {
+	site := d.self().Site
+	return site != "" && !slices.ContainsFunc(d.otherMembers(), func(m pcp.Member) bool { return m.Site == site && !m.Witness })
+}
+
 func (d departure) otherServers() []pcp.Node {
 	return slices.DeleteFunc(slices.Clone(d.nodes), func(n pcp.Node) bool { return n.Name == d.backend })
 }
