@@ -90,7 +90,7 @@ func (p *pass) remoteFirst(rule cluster.SyncRule, primary string, available []st
 func (p *pass) lacksRemote(g *cluster.Guarantee) bool {
 	unlisted := func(b cluster.Backend) bool { return g.By(b.Name) == nil && p.state.OtherSite(b.Name, p.state.Primary) }
 	near := func(name string) bool { return !p.state.OtherSite(name, p.state.Primary) }
-	return p.state.SiteUnprotected() || g.Rule.OtherSite && slices.ContainsFunc(g.Names(), near) && slices.ContainsFunc(p.state.Backends, unlisted)
+	return g.Rule.OtherSite && slices.ContainsFunc(g.Names(), near) && slices.ContainsFunc(p.state.Backends, unlisted)
 }
 
 // nearStandby returns the standby at the old primary's site that would be promoted instead of best if it had as much
