@@ -113,13 +113,20 @@ func (m *member) heldAddresses() (all []netip.Addr) {
 	return all
 }
 
-// anotherMemberAvailable reports whether another connected member at this site, other than a witness, could take
-// over a virtual IP.
+// anotherMemberAvailable reports whether another connected member, other than a witness, could take over a
+// virtual IP. A member at another site counts only if it lists one that this member holds.
 func (m *member) anotherMemberAvailable(ctx context.Context) bool {
 	s := m.main.watchdog.State()
+	var reports cluster.Reports
+	if s.HasSites() {
+		asking, cancel := context.WithTimeout(ctx, moveWait)
+		defer cancel()
+		reports, _ = m.main.watchdog.AllReports(asking) // without a leader, no virtual IP can move
+	}
 	return slices.ContainsFunc(m.main.watchdog.Status(ctx).Members, func(o watchdog.MemberStatus) bool {
-		return o.Name != m.cfg.Name && !o.Witness && s.MemberSite(o.Name) == s.MemberSite(m.cfg.Name) &&
-			(o.State == watchdog.StateLeader || o.State == watchdog.StateFollower)
+		shares := func(a cluster.Address) bool { return a.Holder == m.cfg.Name && reports[o.Name].Link(a.Address) != nil }
+		return o.Name != m.cfg.Name && !o.Witness && (o.State == watchdog.StateLeader || o.State == watchdog.StateFollower) &&
+			(s.MemberSite(o.Name) == s.MemberSite(m.cfg.Name) || slices.ContainsFunc(s.Addresses, shares))
 	})
 }
 

@@ -101,7 +101,7 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 			plan.Heading += " Two members will remain, so the loss of one can stop writes (watchdog.two_hosts: " + l.cfg.Watchdog.TwoHosts + "; see two-hosts.md)."
 		}
 		if d.lastAtSite() && len(d.self().VIP) > 0 {
-			plan.Heading += "\nWarning: no other host at the site " + d.self().Site + " can hold " + strings.Join(d.self().VIP, " and ") + ", so clients need another address."
+			plan.Heading += "\nWarning: no other host at the site " + d.self().Site + " can hold " + strings.Join(d.self().VIP, " and ") + ", so clients need another address unless another site lists it."
 		}
 		for _, change := range changes {
 			plan.Heading += "\nWarning: " + change + "."
@@ -134,7 +134,7 @@ func (l *leaving) handOverSteps(d departure) (steps []Step) {
 	if d.server().Role == "primary" {
 		steps = append(steps, l.clusterStep("Switch over to "+d.successor(), l.switchAway))
 	}
-	if !d.self().Witness && len(l.cfg.VIP) > 0 && !d.lastAtSite() {
+	if !d.self().Witness && len(l.cfg.VIP) > 0 {
 		steps = append(steps, l.clusterStep("Move the virtual IPs that this host holds to another member", moveAddresses))
 	}
 	if l.server != nil {
@@ -167,7 +167,7 @@ func moveAddresses(ctx context.Context, local *pcp.Client, d departure) error {
 			_, err := local.MoveAddress(ctx, address, m.Name)
 			refusals = append(refusals, err)
 			return err == nil
-		}) {
+		}) && !d.lastAtSite() { // the plan has warned that such an address may end
 			return fmt.Errorf("no other member can hold %s:\n%w", address, errors.Join(refusals...))
 		}
 	}
