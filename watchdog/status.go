@@ -18,7 +18,7 @@ type Status struct {
 	Members []MemberStatus `json:"members"`
 	// Awaited lists the members that may have taken over, and that this member waits for before it votes.
 	Awaited []string `json:"awaited,omitempty"`
-	// AwaitedSite is the other of two sites, if none of its members has responded since this host booted. The wait then
+	// AwaitedSite is a site that may have taken over, if no other site has responded since this host booted. The wait then
 	// lasts 24 hours instead of failover.start_wait.
 	AwaitedSite string `json:"awaited_site,omitempty"`
 }

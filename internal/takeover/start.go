@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// SiteWait is how long a member on a booted host waits for the other of two sites. An operator is expected to take
-// over there if this site is lost, and power often returns long before the link does.
+// SiteWait is how long a member on a booted host waits for a silent site. An operator is expected to take over there
+// if this site is lost, and power often returns long before the link does.
 const SiteWait = 24 * time.Hour
 
 // Answer is another member's response to a starting member.
@@ -53,19 +53,23 @@ func (s Start) Limit() time.Duration {
 	return s.Wait
 }
 
-// SilentSite returns the other of exactly two sites if the member has to wait for it, and "" otherwise. One response
-// from that site shows that the link works, so a missing host there delays the start no more than without sites.
+// SilentSite returns a site that the member has to wait for, or "". That is the case if the loss of the member's own
+// site can require a takeover, because there is only one other site or its own has a majority alone. One response from
+// outside shows that the link works, so a missing host delays the start no more than without sites.
 func (s Start) SilentSite() string {
-	own, sites := s.State.MemberSite(s.Member), s.State.SiteNames()
-	if !s.Booted || own == "" || len(sites) != 2 {
+	own, here := s.State.MemberSite(s.Member), 0
+	for _, site := range s.State.Sites {
+		if site == own {
+			here++
+		}
+	}
+	outside := func(member string) bool { return s.State.MemberSite(member) != "" && s.State.MemberSite(member) != own }
+	i := slices.IndexFunc(s.Candidates, outside)
+	if !s.Booted || own == "" || i < 0 || len(s.State.SiteNames()) > 2 && 2*here <= len(s.State.Sites) ||
+		slices.ContainsFunc(slices.Collect(maps.Keys(s.Answers)), outside) {
 		return ""
 	}
-	other := sites[1-slices.Index(sites, own)]
-	there := func(member string) bool { return s.State.MemberSite(member) == other }
-	if !slices.ContainsFunc(s.Candidates, there) || slices.ContainsFunc(slices.Collect(maps.Keys(s.Answers)), there) {
-		return ""
-	}
-	return other
+	return s.State.MemberSite(s.Candidates[i])
 }
 
 // Unanswered returns the candidates that have not responded.

@@ -12,6 +12,7 @@ func TestStartWithSites(t *testing.T) {
 	two := map[string]string{"h1": "east", "h2": "east", "w": "east", "h3": "west", "h4": "west"}
 	three := map[string]string{"h1": "east", "h2": "east", "w": "north", "h3": "west", "h4": "west"}
 	witnessApart := map[string]string{"h1": "east", "h2": "east", "w": "west", "h3": "east", "h4": "east"}
+	lopsided := map[string]string{"h1": "east", "h2": "east", "w": "north", "h3": "east", "h4": "west"}
 	starting, voting, idle := Answer{Relation: Same}, Answer{Relation: Same, Voting: true}, Answer{Relation: Same, Voting: true, IdleWitness: true}
 	for name, tt := range map[string]struct {
 		sites   map[string]string
@@ -29,6 +30,7 @@ func TestStartWithSites(t *testing.T) {
 		"restart of pgproxy":            {two, false, nil, time.Minute},
 		"restart, idle witness":         {two, false, map[string]Answer{"w": idle}, 0},
 		"three sites, idle witness":     {three, true, map[string]Answer{"w": idle}, time.Minute},
+		"three sites, own majority":     {lopsided, true, map[string]Answer{"h2": starting, "h3": starting}, SiteWait},
 		"other site has only a witness": {witnessApart, true, nil, time.Minute},
 	} {
 		s := Start{
