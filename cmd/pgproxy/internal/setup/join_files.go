@@ -108,10 +108,10 @@ func (j *joining) checkSource(o *invite.Offer, theirs *configs.Config) error {
 	if theirs.Agent == nil || o.Postgres == nil {
 		return fmt.Errorf("%s manages no server; join through a host that does", o.Member)
 	}
-	if j.host.site != "" { // chooseVIP has checked the addresses of that site.
-		return nil
-	}
 	for _, address := range o.VIPs {
+		if o.VIPSites[address] != j.host.site || address == j.host.vip.text("address") {
+			continue // The address belongs to another site, or --vip supplies it.
+		}
 		listed := slices.ContainsFunc(theirs.VIP, func(v vip.Config) bool { return v.Address == address })
 		if !listed && j.host.deviceFor(vip.Config{Address: address}) != "" {
 			return fmt.Errorf("%s does not have the virtual IP %s in its configuration; join through a host that does", o.Member, address)

@@ -98,3 +98,16 @@ func TestCheckDistance(t *testing.T) {
 		wantError(t, fmt.Sprint(tc), err, tc.want)
 	}
 }
+
+// TestSourceAtSite checks that the responding member needs only those virtual IPs of the host's site that --vip lacks.
+func TestSourceAtSite(t *testing.T) {
+	const address = "10.78.0.100/24"
+	theirs := configs.Parse(ConfigFile, []byte(memberFile)).Config
+	o := &invite.Offer{Postgres: &invite.Postgres{}, Preview: invite.Preview{VIPs: []string{address}, VIPSites: map[string]string{address: "west"}}}
+	j := &joining{server: &Server{}, host: newcomer{site: "north", networks: []network{{netip.MustParsePrefix("10.78.0.12/24"), "eth0"}}}}
+	wantError(t, "another site", j.checkSource(o, theirs), "")
+	j.host.site = "west"
+	wantError(t, "without --vip", j.checkSource(o, theirs), "does not have the virtual IP")
+	j.host.vip = mapping{}.with("address", address)
+	wantError(t, "with --vip", j.checkSource(o, theirs), "")
+}
