@@ -161,6 +161,7 @@ func (s *spread) testKills() {
 	primary := s.healthy()
 	w, ctx := s.writeOutside(), s.t.Context()
 	for round := 1; round <= 20; round++ {
+		s.awaitPromotable(neighbor(primary), w)
 		table, unblock := fmt.Sprint("kill_", round), func() error { return nil }
 		if round%2 == 0 {
 			block, err := neighbor(primary).Net.BlockReplies(primary.Net, rig.ServerPort)
@@ -184,6 +185,18 @@ func (s *spread) testKills() {
 	}
 	s.readsStayLocal()
 	finish(w)
+}
+
+// awaitPromotable waits until the agent of h has finished its rewind, which happens about a second after the server is up.
+// The writer's rows give the agent time to report that.
+func (s *spread) awaitPromotable(h *rig.Host, w *ledger.TestWriter) {
+	s.t.Helper()
+	s.until("the rewind of "+h.Name+" has ended", func(ctx context.Context) error {
+		if _, err := os.Stat(filepath.Join(h.MemberDir, "agent", "marker.json")); !errors.Is(err, os.ErrNotExist) {
+			return errors.Join(errors.New("its marker exists"), err)
+		}
+		return w.AwaitAcked(ctx, time.Now(), 5)
+	})
 }
 
 func (s *spread) testRestart() {
