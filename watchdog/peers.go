@@ -119,6 +119,11 @@ func (w *Watchdog) checkServing() error {
 func (w *Watchdog) identity(n *node) takeover.Identity {
 	// The last entry can be seconds old in a working cluster, so the lease counts too.
 	idle := max(min(time.Since(*n.log.last.Load()), time.Since(w.LeaseEnd())), 0)
+	// A witness that has outlasted its site can receive a delayed entry after the takeover. If its cluster has really
+	// continued, the members with a server show that.
+	if end := w.LeaseEnd(); w.deps.Witness && !end.IsZero() && w.State().HasSites() {
+		idle = max(time.Since(end), 0)
+	}
 	return takeover.Identity{
 		Cluster: n.clusterID(), Takeovers: w.State().Takeovers, Needs: takeover.Needed(w.Voters()), Now: time.Now(), Idle: idle,
 		Relaxed: !w.prescribesStrict(n),

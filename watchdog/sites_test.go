@@ -49,6 +49,7 @@ func TestBootedSiteAwaitsTheOther(t *testing.T) {
 		if s := h1.Status(t.Context()); s.AwaitedSite != "west" || !slices.Equal(s.Awaited, []string{"h2"}) {
 			t.Errorf("h1 waits for %q at the site %q, want h2 at west", s.Awaited, s.AwaitedSite)
 		}
+		w.node.Load().log.last.Store(new(time.Now())) // a delayed entry of the old leader is no sign of a split
 		g.network.heal()
 		g.united(3)
 	})
