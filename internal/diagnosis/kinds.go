@@ -129,8 +129,8 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "30m", Summary: "A site without the primary has the majority of the members"},
 	},
 	{
-		Name:    "site_missing",
-		Text:    "it has no site, although other members have one; set the key site in its file",
+		Name: "site_missing", Public: unchanged,
+		Text:    "%s; set the key site in its file",
 		Meaning: "Only some members have a `site`.",
 		Remedy:  "[Set it on all members](sites.md#label-a-running-cluster).",
 		Alert:   Alert{Level: "warning", For: "30m", Summary: "$member has no site"},

@@ -84,7 +84,7 @@ func (s *Snapshot) lossOf(site string) (Cost, string) {
 	switch {
 	case hasPrimary && !s.commitsSurvive(standbys):
 		text := "the last commits"
-		if action != "" {
+		if action != "" || state.Guarantee != nil || state.Sync.Method != cluster.SyncNone { // A failover gives up no synchronous commit.
 			text += " and a command"
 		}
 		return CostCommits, text + ", because commits do not wait for a standby at another site"
@@ -140,22 +140,25 @@ func (s *Snapshot) actionAfterLoss(site string, standbys []cluster.Backend) stri
 
 // commitsWouldWait reports whether too few of the standbys could confirm the commits of a primary.
 func (s *Snapshot) commitsWouldWait(primary string, standbys []cluster.Backend) bool {
-	needed, confirms := 0, func(string) bool { return true }
-	if g := s.State.Guarantee; g == nil {
+	count := func(all []cluster.Backend, counts func(cluster.Backend) bool) int {
+		return len(slices.DeleteFunc(slices.Clone(all), func(b cluster.Backend) bool { return b.Name == primary || !counts(b) }))
+	}
+	g, all := s.State.Guarantee, s.State.Backends
+	if g == nil {
 		// If the operator's list cannot be parsed, the server has rejected it too.
 		list, _ := cluster.ParseSyncNames(s.Observations[s.State.Primary].SyncNames)
-		needed, confirms = list.Num, func(name string) bool {
-			return slices.ContainsFunc(list.Names, func(n string) bool { return n == "*" || strings.EqualFold(n, name) })
-		}
-	} else if g.Rule.Strict {
-		needed, confirms = g.Rule.Standbys, func(name string) bool { return !g.Rule.OtherSite || s.State.OtherSite(name, primary) }
+		return list.Num > count(standbys, func(b cluster.Backend) bool {
+			return slices.ContainsFunc(list.Names, func(n string) bool { return n == "*" || strings.EqualFold(n, b.Name) })
+		})
 	}
-	for _, b := range standbys {
-		if b.Name != primary && confirms(b.Name) {
-			needed--
-		}
+	// strict uses an excluded standby, or one near the primary, only if the cluster has too few others.
+	needed := g.Rule.Standbys
+	tooFew := count(all, func(b cluster.Backend) bool { return b.Preference.MayBeSynchronous() }) < needed
+	confirms := func(b cluster.Backend) bool { return tooFew || b.Preference.MayBeSynchronous() }
+	remote := func(b cluster.Backend) bool {
+		return g.Rule.OtherSite && s.State.OtherSite(b.Name, primary) && confirms(b)
 	}
-	return needed > 0
+	return g.Rule.Strict && (count(standbys, confirms) < needed || count(standbys, remote) < min(needed, count(all, remote)))
 }
 
 // awaitsPrimary reports whether a is a virtual IP for replication that has no holder because the primary is at
@@ -193,7 +196,8 @@ func siteMajority(s *Snapshot) []Finding {
 	return nil
 }
 
-// siteMissing finds the members that run without a site while others have one.
+// siteMissing finds the members that run without a site while others have one, and those whose absence keeps the
+// sites from beginning.
 func siteMissing(s *Snapshot) (all []Finding) {
 	members := s.reporting()
 	if !slices.ContainsFunc(members, func(m string) bool { return s.Reports[m].Site != "" }) {
@@ -201,7 +205,12 @@ func siteMissing(s *Snapshot) (all []Finding) {
 	}
 	for _, m := range members {
 		if s.Reports[m].Site == "" {
-			all = append(all, found(Finding{Kind: "site_missing", Member: m}, ""))
+			all = append(all, found(Finding{Kind: "site_missing", Member: m}, "it has no site, although other members have one"))
+		}
+	}
+	for _, m := range s.Members {
+		if m.Votes && !s.State.HasSites() && !slices.Contains(members, m.Name) {
+			all = append(all, found(Finding{Kind: "site_missing", Member: m.Name}, "the sites have no effect until it reports its own"))
 		}
 	}
 	return all

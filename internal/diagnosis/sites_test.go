@@ -48,7 +48,7 @@ func TestSites(t *testing.T) {
 		{name: "asynchronous", witness: "east", costs: "commits nothing", text: "commits and a command", change: func(s *Snapshot) {
 			s.State.Guarantee, s.State.Sync = nil, cluster.Sync{}
 		}},
-		{name: "the neighbor confirms", witness: "x", costs: "commits nothing nothing", problems: "site_unprotected", change: func(s *Snapshot) { confirmedBy(s, "h2") }},
+		{name: "the neighbor confirms", witness: "x", costs: "commits nothing nothing", problems: "site_unprotected", text: "commits and a command", change: func(s *Snapshot) { confirmedBy(s, "h2") }},
 		{name: "the neighbor may confirm", witness: "x", costs: "commits nothing nothing", change: func(s *Snapshot) { confirmedBy(s, "h2", "h3") }},
 		{name: "no standby confirms", witness: "x", costs: "commits nothing nothing", change: func(s *Snapshot) { confirmedBy(s) }},
 		{name: "catching up", witness: "x", costs: "commits nothing nothing", change: func(s *Snapshot) { s.State.Guarantee.Suspended = s.Now }},
@@ -67,6 +67,16 @@ func TestSites(t *testing.T) {
 		}},
 		{name: "no remote standby", witness: "x", costs: "commits nothing nothing", text: "no other site", change: func(s *Snapshot) {
 			s.State.Backends[2].Status, s.State.Backends[3].Rebuild = cluster.StatusDown, true
+		}},
+		{name: "strict with an excluded neighbor", witness: "x", costs: "nothing command nothing", change: func(s *Snapshot) {
+			s.State.Guarantee.Rule, s.State.Backends[1].Preference.Async = cluster.SyncRule{Strict: true, Standbys: 1}, true
+		}},
+		{name: "near standbys fill the list", witness: "x", costs: "command command nothing", change: func(s *Snapshot) {
+			s.State.Guarantee.Rule.Strict, s.State.Guarantee.Rule.Standbys = true, 3
+		}},
+		{name: "an absent member delays the sites", witness: "x", problems: "site_missing", change: func(s *Snapshot) {
+			s.State.Sites, s.State.Guarantee = nil, nil
+			delete(s.Reports, "w")
 		}},
 		{name: "no majority", witness: "west", change: func(s *Snapshot) { s.CutOff = true }},
 		{name: "another manager", witness: "west", change: func(s *Snapshot) { s.Managed = false }},

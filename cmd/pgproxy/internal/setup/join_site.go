@@ -65,8 +65,8 @@ func (n *newcomer) chooseVIP(p *invite.Preview, given string) error {
 	for _, v := range p.VIPs {
 		if site := p.VIPSites[v]; site == n.site || inherits && slices.Contains(p.ClientVIPs, v) {
 			atSite = append(atSite, v)
-		} else if site != "" && address != "" && withoutPrefix(v) == withoutPrefix(address) {
-			return fmt.Errorf("the virtual IP %s belongs to the site %s; choose another one for %s", v, site, n.site)
+		} else if address != v && withoutPrefix(v) == withoutPrefix(address) {
+			return fmt.Errorf("the cluster has the virtual IP %s; to share it between sites, give the same prefix length", v)
 		}
 	}
 	missed := slices.ContainsFunc(atSite, func(v string) bool { return v != address && n.deviceFor(vip.Config{Address: v}) != "" })

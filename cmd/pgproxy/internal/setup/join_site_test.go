@@ -42,7 +42,8 @@ func TestJoinAtSite(t *testing.T) {
 		{"west", "10.78.0.12", west, west + " 10.78.0.101/24", "join through one of its hosts"},
 		{"west", "10.79.0.12", "", west, "[]"},
 		{"west", "10.77.0.12", "", "", "[]"},
-		{"west", "10.77.0.12", "10.77.0.100/25", "", "belongs to the site east"},
+		{"west", "10.77.0.12", "10.77.0.100/25", "", "the same prefix length"},
+		{"west", "10.77.0.12", east, "", "[" + east + "]"},
 		{"west", "10.78.0.11", east, "", "one of this host's subnets"},
 		{"west", "10.78.0.11", "10.78.0.11", "", "want an unused address"},
 	} {
