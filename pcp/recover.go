@@ -73,8 +73,14 @@ func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeRequest)
 	// Wait for the backend's agent only if the cluster state allows the rebuild. Otherwise let propose reject
 	// the command, because its error is more helpful than one about a missing agent.
 	if _, err := cluster.Apply(*state, c); err == nil {
-		if err := s.awaitAgents(ctx, state.Backend(o.Node)); err != nil {
+		b := state.Backend(o.Node)
+		if err := s.awaitAgents(ctx, b); err != nil {
 			return cluster.State{}, false, err
+		}
+		// A request that must fail would take a working standby out of use. Without reports, the agent refuses it.
+		reports, _ := s.deps.reports(ctx)
+		if l := agentReport(reports, b.Agent, b.Name); l != nil && l.OnlyInPlace != "" && !o.InPlace {
+			return cluster.State{}, false, conflict("%s; nothing was changed", l.OnlyInPlace)
 		}
 	}
 	return s.propose(ctx, r, c)

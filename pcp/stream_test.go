@@ -232,6 +232,18 @@ func TestRecover(t *testing.T) {
 	}
 }
 
+// TestRecoverNeedsInPlace checks that a rebuild that the agent would refuse leaves the standby in use.
+func TestRecoverNeedsInPlace(t *testing.T) {
+	f := newFixture(t)
+	f.start()
+	f.local("h2", cluster.Local{Server: cluster.ServerStandby, OnlyInPlace: "it is a mount point"})
+	_, err := f.client().Recover(t.Context(), "h2", false, func(Progress) error { return context.Canceled })
+	const want = "it is a mount point; nothing was changed"
+	if b := f.log.State().Backend("h2"); err == nil || err.Error() != want || b.Recovery != nil {
+		t.Errorf("the error is %v and the request %+v, want %q and none", err, b.Recovery, want)
+	}
+}
+
 // TestRecoverIsGivenUp checks the result if the source primary is lost and an operator detaches the server
 // that is being rebuilt.
 func TestRecoverIsGivenUp(t *testing.T) {

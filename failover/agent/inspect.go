@@ -42,6 +42,7 @@ type inspection struct {
 	waitsForWAL bool
 	connected   bool // true if the standby's WAL receiver has connected, even just now
 
+	onlyInPlace    string // see cluster.Local.OnlyInPlace
 	postmaster     cluster.Postmaster
 	dataDirCreated time.Time // change time of PG_VERSION, the first file of a data directory
 	binaryStamp    string    // identifies the postgres binary; changes when PostgreSQL is updated
@@ -126,6 +127,9 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 		if s.WAL, _ = readWALExtent(dir, s.End); s.WAL != nil && s.WAL.Timeline == s.Timeline {
 			s.WAL.Low = max(s.WAL.Low, s.Replayed)
 		}
+	}
+	if s.State == cluster.ServerStandby {
+		s.onlyInPlace = a.whyOnlyInPlace(dir)
 	}
 	// The cluster may move to a new timeline before the next inspection, so read this also while it is on the server's.
 	if s.State == cluster.ServerStopped && s.WasPrimary {

@@ -565,7 +565,7 @@ func (l *loop) report() {
 	if r.at.IsZero() {
 		r.at = time.Now()
 	}
-	r.Postmaster = l.last.postmaster
+	r.Postmaster, r.OnlyInPlace = l.last.postmaster, l.last.onlyInPlace
 	if r.Trouble == "" {
 		r.Trouble = l.last.errorText(r.Recovery != 0 && (!r.Rebuilt || r.Replaying))
 	}

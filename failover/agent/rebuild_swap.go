@@ -336,6 +336,18 @@ func (a *Agent) checkSiblingDir(dir string) error {
 	return err
 }
 
+// whyOnlyInPlace returns the error that checkSiblingDir would give a rebuild of the data directory, or "".
+func (a *Agent) whyOnlyInPlace(data string) string {
+	for _, link := range serverDirs(data) {
+		if dir := disk.Resolve(link); link == data || dir != link {
+			if err, ok := errors.AsType[*finalError](a.checkSiblingDir(dir)); ok {
+				return err.Error()
+			}
+		}
+	}
+	return ""
+}
+
 // killBaseBackups kills the pg_basebackup processes that a killed pgproxy left writing into dir.
 // pg_basebackup dies with pgproxy, but its child that receives WAL does not exit immediately, and would write
 // into the next backup.

@@ -344,6 +344,8 @@ type Local struct {
 	// request use pg_basebackup.
 	WantsRebuild   string `json:"wants_rebuild,omitempty"`
 	RebuildCommand bool   `json:"rebuild_command,omitempty"` // the host has agent.rebuild_command
+	// OnlyInPlace is the reason why a running standby can only be rebuilt in place. It is empty if none is known.
+	OnlyInPlace string `json:"only_in_place,omitempty"`
 
 	Restart RestartResult `json:"restart,omitzero"` // result of the last restart that pgproxy restart requested
 	// Settings holds the values of the settings that should be the same on all servers, except those that have
