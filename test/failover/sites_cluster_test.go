@@ -83,7 +83,14 @@ func (s *spread) join(h *rig.Host) {
 	if !h.HasServer {
 		args = append(args, "--witness")
 	}
-	s.order(s.primary(), args...)
+	via := s.primary()
+	s.until(h.Name+" is a member", func(ctx context.Context) error {
+		out, err := via.PCP(ctx, args...)
+		if err != nil && !strings.Contains(out, "not connected to a majority") { // an election only delays the command
+			return await.Stop(err)
+		}
+		return err
+	})
 }
 
 // running returns the hosts on which pgproxy runs.
