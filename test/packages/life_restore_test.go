@@ -85,7 +85,7 @@ func (l *life) uninstall() {
 		got, err := l.ask(l.auditor(l.primary), "SHOW synchronous_standby_names")
 		return cmp.Or(err, await.Equal(got, "\n"))
 	})
-	l.everywhere(steps[1].block("sudo systemctl disable") + steps[2].block("sudo pgproxy server psql"))
+	l.everywhere(steps[1].block("sudo systemctl disable") + strings.Replace(steps[2].block("sudo pgproxy server psql"), "h1", l.primary, 1))
 	const psql = "pgproxy server psql -v ON_ERROR_STOP=1 -d "
 	l.hosts[l.primary].runWithInput(steps[3].block("DROP EVENT"), psql+"app")
 	l.hosts[l.primary].runWithInput(steps[3].block("DROP EVENT")+steps[3].block("DROP OWNED"), psql+"postgres")
