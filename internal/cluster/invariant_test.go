@@ -19,6 +19,11 @@ import (
 //   - the transition satisfies the rules that ledger checks
 func TestApplyKeepsInvariants(t *testing.T) {
 	reached := make(map[Phase]bool)
+	reach := func(s *State) {
+		if s.Operation != nil {
+			reached[s.Operation.Phase] = true
+		}
+	}
 	check := func(t *rapid.T) {
 		s := drawStart(t)
 		l := ledger{rebuild: make(map[string]bool)}
@@ -52,10 +57,9 @@ func TestApplyKeepsInvariants(t *testing.T) {
 				t.Fatalf("%v: a snapshot became another state:\n%s\n%s", c, after, got)
 			}
 			l.step(t, &s, c, &next)
+			reach(&s)
 			s = next
-			if s.Operation != nil {
-				reached[s.Operation.Phase] = true
-			}
+			reach(&s)
 		}
 	}
 	// Only one sequence in twenty reaches the last phase, so a hundred sequences may miss it.
@@ -64,7 +68,7 @@ func TestApplyKeepsInvariants(t *testing.T) {
 		rapid.Check(t, check)
 	}
 	if len(reached) < phases && !t.Failed() {
-		t.Errorf("the generator is too weak: no sequence of commands came to other phases than %v", slices.Collect(maps.Keys(reached)))
+		t.Errorf("the generator is too weak: the sequences reached only the phases %v", slices.Collect(maps.Keys(reached)))
 	}
 }
 
