@@ -74,7 +74,7 @@ func TestRealPageNewPair(t *testing.T) {
 	pgtest.Long(t)
 	p := openPage(t, "sudo pcs", "sudo systemctl disable", "sudo drbdadm adjust", "sudo ip address del", "  two_hosts", "sudo pgproxy takeover")
 	p.createServer(p.take("resource r0"))
-	if out, code := p.run("h1", "pgproxy init --yes --data-directory /data/pg 2>&1"); code == 0 || !strings.Contains(out, "follow drbd.md") {
+	if out, code := p.run("h1", "pgproxy init --yes --address 10.88.0.1 --data-directory /data/pg 2>&1"); code == 0 || !strings.Contains(out, "follow drbd.md") {
 		t.Errorf("init exits with %d and prints\n%s\nwant a refusal that names drbd.md", code, out)
 	}
 	file := p.take("name: h1")
