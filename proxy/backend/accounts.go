@@ -192,12 +192,18 @@ func (a *accountQueries) run() {
 func (a *accountQueries) resolve(q *accountQuery) {
 	q.found = make([]*auth.Access, len(q.names))
 	state := a.monitor.connector.deps.State()
-	for _, b := range usable(state) {
+	servers, limit := usable(state), a.monitor.connector.Patience
+	// Without another server or a cached result, a timeout fails the login. It also aborts the monitor's own login,
+	// so a server that needs longer than Patience for that would never be asked.
+	if len(servers) == 1 && !a.fillFromCache(q) {
+		limit = max(limit, authQueryTimeout)
+	}
+	for _, b := range servers {
 		primary, asked := b.Name == state.Primary, time.Now()
 		if !primary && a.fillFromCache(q) {
 			return
 		}
-		found, err := a.queryServer(b, q.names)
+		found, err := a.queryServer(b, q.names, limit)
 		if err == nil {
 			a.deliver(q, found, primary, asked)
 			return
@@ -244,10 +250,10 @@ func (a *accountQueries) fillFromCache(q *accountQuery) (all bool) {
 	return all
 }
 
-// queryServer looks up names on b, waiting at most Connector.Patience. It uses the persistent connection, and
+// queryServer looks up names on b, waiting at most limit. It uses the persistent connection, and
 // reconnects if that is broken or its role or database has been renamed.
-func (a *accountQueries) queryServer(b cluster.Backend, names []auth.AccountName) ([]*auth.Access, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), a.monitor.connector.Patience)
+func (a *accountQueries) queryServer(b cluster.Backend, names []auth.AccountName, limit time.Duration) ([]*auth.Access, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	t, err := a.monitor.term(b)
 	if err != nil {
@@ -259,7 +265,7 @@ func (a *accountQueries) queryServer(b cluster.Backend, names []auth.AccountName
 	}
 	for again := 2; ; again-- {
 		if a.conn == nil {
-			conn, err := a.monitor.connect(ctx, b, t, rules.monitor.Database, a.monitor.connector.Patience)
+			conn, err := a.monitor.connect(ctx, b, t, rules.monitor.Database, limit)
 			if err != nil {
 				return nil, err
 			}

@@ -2,11 +2,13 @@ package backend
 
 import (
 	"context"
+	"net"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
@@ -71,6 +73,43 @@ func TestSilentPrimaryKeepsOneLoginWaiting(t *testing.T) {
 			t.Error("nobody waits for the primary any more")
 		}
 	})
+}
+
+// TestLookupWaitsForOnlyServer checks that a lookup gives up after Patience only if a standby or a cached result
+// could be used instead.
+func TestLookupWaitsForOnlyServer(t *testing.T) {
+	name := auth.AccountName{User: "u", Database: "d"}
+	servers := []cluster.Backend{
+		{Name: "h1", Address: "127.0.0.1:1", Status: cluster.StatusUp, Role: cluster.RolePrimary},
+		{Name: "h2", Address: "127.0.0.1:2", Status: cluster.StatusUp, Role: cluster.RoleStandby},
+	}
+	for _, c := range []struct {
+		name     string
+		backends []cluster.Backend
+		cached   bool
+		want     time.Duration
+	}{
+		{"the only server", servers[:1], false, authQueryTimeout},
+		{"a cached result", servers[:1], true, time.Second},
+		{"a standby", servers, false, 2 * time.Second},
+	} {
+		connector := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
+		connector.deps.State = func() *cluster.State { return &cluster.State{Primary: "h1", Backends: c.backends} }
+		connector.deps.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		if c.cached {
+			connector.accounts.mu.last[name] = new(auth.Access)
+		}
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			connector.Access(t.Context(), name)
+			if got := time.Since(began); got != c.want {
+				t.Errorf("%s: the lookup waited for %v, want %v", c.name, got, c.want)
+			}
+		})
+	}
 }
 
 // TestRecentAnswers checks that a cached result is reused only if it permits the login and no client has
