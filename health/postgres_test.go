@@ -193,6 +193,28 @@ func TestObserveCluster(t *testing.T) {
 	}
 }
 
+// TestRestartedStandby checks that the position of a standby does not count as its end while it replays local WAL.
+func TestRestartedStandby(t *testing.T) {
+	w := newWorld(t, 1)
+	h2 := w.pg.Server("h2")
+	w.exec("h2", "ALTER SYSTEM SET recovery_min_apply_delay = '1h'")
+	check(t, h2.Restart(t.Context(), pgtest.StopFast))
+	w.exec("h1", "CREATE TABLE delayed ()")
+	w.exec("h1", "INSERT INTO delayed DEFAULT VALUES")
+	end, err := w.pg.Primary().QueryValue(t.Context(), "postgres", "SELECT pg_current_wal_flush_lsn()")
+	check(t, err)
+	check(t, h2.AwaitTrue(t.Context(), "SELECT pg_last_wal_receive_lsn() >= '"+end+"' IS TRUE"))
+	asked := time.Now()
+	before := w.await("h2", "probed again", func(o cluster.Observation) bool { return o.Ready && o.At.Add(-o.ProbeDuration).After(asked) })
+
+	check(t, h2.Restart(t.Context(), pgtest.StopFast))
+	after := w.await("h2", "restarted", func(o cluster.Observation) bool { return o.PostmasterAt.After(before.PostmasterAt) })
+	if before.EndUnknown || !after.EndUnknown || after.LSN >= before.LSN {
+		t.Errorf("the position is %v (unknown: %t), and %v (unknown: %t) after a restart; want it lower and unknown only then",
+			before.LSN, before.EndUnknown, after.LSN, after.EndUnknown)
+	}
+}
+
 // TestFrozenServer checks that a server that accepts TCP connections but never responds counts as not alive,
 // and that the probes leave nothing behind.
 func TestFrozenServer(t *testing.T) {

@@ -266,7 +266,7 @@ func (p *prober) observation(a outcome) cluster.Observation {
 		if f.role == cluster.RolePrimary {
 			o.LSN, o.ReplayLSN, o.Run = f.insert, f.insert, f.run()
 		} else {
-			o.LSN, o.ReplayLSN = max(f.received, f.replayed), f.replayed
+			o.LSN, o.ReplayLSN, o.EndUnknown = max(f.received, f.replayed), f.replayed, f.received == 0
 		}
 	case errors.Is(a.err, errSkipped):
 		o.Alive, o.Failures = p.last.obs.Alive, p.last.obs.Failures

@@ -108,6 +108,9 @@ type Observation struct {
 	LSN       LSN // insert position of a primary; for a standby, the greater of the received and replayed positions
 	ReplayLSN LSN // replay position of a standby; equal to LSN for a primary
 	Run       Run // set only for a primary
+	// EndUnknown is true if this standby has not asked a primary for WAL since its start. It may then have WAL beyond LSN
+	// that it has yet to replay.
+	EndUnknown bool
 	// LagBytes is how far a standby is behind the last observation of the primary. It is 0 if their timelines
 	// differ. In that case the field Incompatible says so.
 	LagBytes uint64
