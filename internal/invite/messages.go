@@ -89,7 +89,9 @@ type Preview struct {
 	// cluster without sites.
 	Sites    map[string]string `json:"sites,omitempty"`
 	VIPSites map[string]string `json:"vip_sites,omitempty"`
-	Lease    time.Duration     `json:"lease,omitempty"` // value of watchdog.lease
+	// Lease and Heartbeat are the values of watchdog.lease and watchdog.heartbeat.
+	Lease     time.Duration `json:"lease,omitempty"`
+	Heartbeat time.Duration `json:"heartbeat,omitempty"`
 }
 
 // Member is a member of the cluster.

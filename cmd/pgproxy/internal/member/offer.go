@@ -85,7 +85,8 @@ func (m *member) offerPlace(p *invite.Preview) {
 		}
 	}
 	s := m.main.watchdog.State()
-	p.Sites, p.VIPSites, p.Lease = s.Sites, map[string]string{}, m.cfg.Watchdog.Lease
+	p.Sites, p.VIPSites = s.Sites, map[string]string{}
+	p.Lease, p.Heartbeat = m.cfg.Watchdog.Lease, m.cfg.Watchdog.Heartbeat
 	for _, a := range s.Addresses {
 		if site := s.MemberSite(a.Holder); site != "" {
 			p.VIPSites[a.Address] = site

@@ -114,11 +114,12 @@ func (n *newcomer) siteNotes(p *invite.Preview) (notes []string) {
 	return notes
 }
 
-// checkDistance returns an error if the round trip to a running member exceeds a tenth of watchdog.lease. Renewing a
-// lease takes several round trips. measure is like roundTrip.
+// checkDistance returns an error if the round trip to a running member exceeds a tenth of watchdog.lease, or half
+// of watchdog.heartbeat. Renewing a lease takes several round trips, and a leader steps down if one takes about a
+// heartbeat. measure is like roundTrip.
 func checkDistance(ctx context.Context, p *invite.Preview, measure func(context.Context, string, time.Duration) (time.Duration, error)) error {
 	const attempts = 5 // A busy host or a lost packet makes single attempts slow.
-	limit := p.Lease / 10
+	limit := min(p.Lease/10, p.Heartbeat/2)
 	for _, m := range p.Members {
 		if m.State != string(watchdog.StateLeader) && m.State != string(watchdog.StateFollower) {
 			continue
@@ -135,8 +136,10 @@ func checkDistance(ctx context.Context, p *invite.Preview, measure func(context.
 		}
 		if len(times) > 0 && slices.Min(times) > limit {
 			best := slices.Min(times).Round(time.Millisecond)
-			return fmt.Errorf("a round trip to %s takes %v, which is more than a tenth of watchdog.lease (%v); set that key to at least %v on every member, and restart them one at a time",
-				m.Name, best, p.Lease, (10*best).Truncate(time.Second)+time.Second)
+			heartbeat := max(p.Heartbeat, 4*best) // A new connection needs three round trips.
+			return fmt.Errorf("a round trip to %s takes %v, which is more than a tenth of watchdog.lease (%v) or half of watchdog.heartbeat (%v); "+
+				"set the lease to at least %v and the heartbeat to at least %v on every member, and restart them one at a time",
+				m.Name, best, p.Lease, p.Heartbeat, max(p.Lease, 5*heartbeat), heartbeat)
 		}
 	}
 	return ctx.Err()

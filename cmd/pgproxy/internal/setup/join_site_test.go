@@ -78,16 +78,19 @@ func TestJoinAtSite(t *testing.T) {
 func TestCheckDistance(t *testing.T) {
 	for _, tc := range []struct {
 		state        string
+		lease        time.Duration
 		milliseconds []time.Duration // results of the attempts; further ones fail
 		want         string
 	}{
-		{"follower", []time.Duration{100}, ""},
-		{"follower", []time.Duration{1000, 300, 40}, ""},
-		{"leader", []time.Duration{150, 120, 130, 140, 150}, "to h3 takes 120ms, which is more than a tenth of watchdog.lease (1s); set that key to at least 2s"},
-		{"lost", []time.Duration{150}, ""},
-		{"follower", nil, ""},
+		{"follower", time.Second, []time.Duration{100}, ""},
+		{"follower", time.Second, []time.Duration{1000, 300, 40}, ""},
+		{"follower", time.Second / 2, []time.Duration{51}, "more than a tenth of watchdog.lease (500ms)"},
+		{"leader", time.Second, []time.Duration{150, 120, 130, 140, 150}, "set the lease to at least 2.4s and the heartbeat to at least 480ms"},
+		{"leader", time.Minute, []time.Duration{200}, "set the lease to at least 1m0s and the heartbeat to at least 800ms"},
+		{"lost", time.Second, []time.Duration{150}, ""},
+		{"follower", time.Second, nil, ""},
 	} {
-		p := &invite.Preview{Lease: time.Second, Members: []invite.Member{{Name: "h3", State: tc.state}}}
+		p := &invite.Preview{Lease: tc.lease, Heartbeat: 200 * time.Millisecond, Members: []invite.Member{{Name: "h3", State: tc.state}}}
 		left := tc.milliseconds
 		err := checkDistance(t.Context(), p, func(context.Context, string, time.Duration) (took time.Duration, err error) {
 			if len(left) == 0 {
