@@ -14,6 +14,7 @@ var otherManagers = []struct{ units, name, page string }{
 	{"pacemaker*.service", "Pacemaker", "migrate-pacemaker.md"},
 	{"heartbeat.service", "Heartbeat", "migrate-pacemaker.md"},
 	{"*patroni*.service", "Patroni", "migrate-patroni.md"},
+	{"pgpool*.service", "pgpool-II", "migrate-pgpool.md"},
 	{"repmgr*.service", "repmgr", otherManagersPage},
 	{"pgautofailover*.service", "pg_auto_failover", otherManagersPage},
 	{"pg_autoctl*.service", "pg_auto_failover", otherManagersPage},
