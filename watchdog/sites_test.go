@@ -19,7 +19,7 @@ func withWitness(name string) func(*group) {
 }
 
 // TestBootedSiteAwaitsTheOther boots the host of the primary behind a broken link, after the other site has taken over.
-// The witness beside it has kept running.
+// The witness at its site has kept running.
 func TestBootedSiteAwaitsTheOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := withServers(t, withWitness("w"), "h1", "h2", "w")

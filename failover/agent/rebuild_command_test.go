@@ -166,7 +166,7 @@ func TestRebuildCommandLarge(t *testing.T) {
 	b.finishWithoutCopy()
 }
 
-// TestRebuildCommandLayouts rebuilds beside the old data and in place, with pg_wal as a directory and as a link.
+// TestRebuildCommandLayouts rebuilds next to the old data and in place, with pg_wal as a directory and as a link.
 func TestRebuildCommandLayouts(t *testing.T) {
 	b := newBackedUp(t, 1)
 	b.backUp(b.h1.server, "main", "backup")
@@ -324,6 +324,10 @@ func TestRebuildCommandUnusable(t *testing.T) {
 	b.do(cluster.Command{Kind: cluster.KindTrouble, Backend: "h1", Problem: cluster.ProblemArchiveFails, Reason: "a file"})
 	expect("archive problem", main, "during the problem archive_fails", 0)
 	b.do(cluster.Command{Kind: cluster.KindTrouble, Backend: "h1", Problem: cluster.ProblemArchiveFails, Off: true})
+	b.exec("h2", "ALTER SYSTEM SET restore_command = ''")
+	expect("no restore_command", main, noRestoreCommandText, 0)
+	b.exec("h2", "ALTER SYSTEM RESET restore_command")
+	b.exec("h2", "SELECT pg_reload_conf()")
 
 	// The standbys miss the last backup of h1, so the failover abandons its branch.
 	b.hosts["h3"].waitStreaming("h1")

@@ -25,7 +25,7 @@ const (
 	electionTime = 2 * time.Second
 )
 
-// TestSitesTwo has its witness beside the primary, so the loss of that site needs a takeover.
+// TestSitesTwo has its witness at the primary's site, so the loss of that site needs a takeover.
 func TestSitesTwo(t *testing.T) {
 	pgtest.Long(t)
 	s := startSpread(t, rig.Options{
@@ -123,7 +123,7 @@ func (s *spread) takeOver(h *rig.Host, refusal string) (out string, done bool) {
 	return out, done
 }
 
-// testWitnessMove replaces the witness at east, while it is the leader, by one beside the primary at west.
+// testWitnessMove replaces the witness at east, while it is the leader, by one at west.
 func (s *spread) testWitnessMove() {
 	old, ctx := s.Host("w1"), s.t.Context()
 	next, err := s.AddWitness("w2")
@@ -132,7 +132,9 @@ func (s *spread) testWitnessMove() {
 	s.healthy("site_majority")
 	w, began := s.writeOutside(), time.Now()
 	s.join(next)
-	s.t.Logf("w1 is still the leader: %t", s.Leader(ctx) == old)
+	if s.Leader(ctx) != old {
+		s.t.Error("the join has caused an election, want w1 to lead until its removal")
+	}
 	s.order(old, "watchdog", "remove", old.Name, "--yes")
 	s.must(old.SwitchOff())
 	s.east.Hosts = slices.DeleteFunc(s.east.Hosts, func(h *rig.Host) bool { return h == old })
