@@ -249,6 +249,7 @@ func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (stri
 		return len(rows) > 0, err
 	})
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		a.log.Warn("the old server has not released its replication slot; the base backup uses a temporary one", "slot", slot)
 		return "", nil
 	}
 	if err != nil {

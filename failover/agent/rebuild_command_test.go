@@ -132,18 +132,6 @@ func (b *backedUp) finish() (fallback string) {
 	return fallback
 }
 
-// baseBackups returns how many base backups the servers have sent.
-func (b *backedUp) baseBackups() (n int) {
-	for _, h := range b.hosts {
-		log, err := os.ReadFile(h.server.LogFile)
-		if err != nil {
-			b.t.Fatal(err)
-		}
-		n += strings.Count(string(log), "received replication command: BASE_BACKUP")
-	}
-	return n
-}
-
 func (b *backedUp) finishWithoutCopy() {
 	b.t.Helper()
 	if fallback := b.finish(); fallback != "" || b.baseBackups() != 0 {

@@ -36,6 +36,18 @@ func (w *world) awaitRebuilt(name string, id uint64) {
 	})
 }
 
+// baseBackups returns how many base backups the servers have sent. It needs log_replication_commands.
+func (w *world) baseBackups() (n int) {
+	for _, h := range w.hosts {
+		log, err := os.ReadFile(h.server.LogFile)
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		n += strings.Count(string(log), "received replication command: BASE_BACKUP")
+	}
+	return n
+}
+
 // TestRebuildDeleted checks that a server is rebuilt with its saved configuration after its data directory
 // was deleted. The primary must not treat the base backup as that standby, or commits would wait for the
 // backup.
@@ -397,16 +409,17 @@ func TestCopyWaitsForALeader(t *testing.T) {
 // TestLogAfterCopy checks that the primary retains the WAL that it writes between the end of a base backup
 // and the stop of the old server. The old server receives that WAL, but the rebuilt server needs it too.
 func TestLogAfterCopy(t *testing.T) {
-	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"min_wal_size": "32", "max_wal_size": "32", "hot_standby_feedback": "on"}})
+	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{
+		"min_wal_size": "32", "max_wal_size": "32", "hot_standby_feedback": "on", "log_replication_commands": "on",
+	}})
 	h2 := w.hosts["h2"]
 	h2.waitStreaming("h1")
 	h2.waitLayoutSaved()
 	w.refuse.Store(true)
 	s := w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2"})
 	h2.waitCopied()
-	if got := w.value("h1", "SELECT count(*) FROM pg_replication_slots WHERE xmin IS NOT NULL"); got != "0" {
-		t.Error("nothing is vacuumed while the copy is made")
-	}
+	// An xmin would stop VACUUM for as long as the copy takes.
+	w.hosts["h1"].waitTrue("SELECT xmin IS NULL AND NOT active FROM pg_replication_slots WHERE slot_name = 'pgproxy_h2'")
 	for range 3 {
 		w.exec("h1", "SELECT pg_switch_wal(); CREATE TABLE IF NOT EXISTS t (n int); INSERT INTO t VALUES (1)")
 		if err := w.cluster.WaitForCatchup(t.Context()); err != nil {
@@ -416,8 +429,8 @@ func TestLogAfterCopy(t *testing.T) {
 	}
 	w.refuse.Store(false)
 	w.awaitRebuilt("h2", s.Backend("h2").Recovery.ID)
-	if n := h2.stepsOf(t, ActionRebuild); n != 1 {
-		t.Errorf("%d copies were made, not one", n)
+	if n := w.baseBackups(); n != 1 {
+		t.Errorf("the primary has sent %d base backups, want 1", n)
 	}
 }
 
