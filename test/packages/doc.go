@@ -8,6 +8,7 @@
 //   - the routine tasks of docs/administration.md, with the commands of the manual, while a client writes;
 //   - drawn servers in four layouts, and their lives from pgproxy init to the uninstallation;
 //   - the steps of docs/migrate-pacemaker.md on three hosts with a real Pacemaker;
+//   - the steps of docs/migrate-patroni.md, to pgproxy and back, with a real Patroni;
 //   - the manual's hooks for mail and Alertmanager, with Exim and Alertmanager;
 //   - the container image.
 package packages

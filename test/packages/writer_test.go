@@ -18,13 +18,18 @@ import (
 type writer struct {
 	*ledger.TestWriter
 	client  *netlab.Host
-	address atomic.Value // string set by redirect
+	address atomic.Value // string set by redirect or bypass
 }
 
 // startWriter starts a writer and returns after its first row is committed.
 func startWriter(t *testing.T, client *netlab.Host) *writer {
 	t.Helper()
-	w := &writer{client: client}
+	return (&writer{client: client}).start(t)
+}
+
+// start creates the table, and returns after the first row is committed.
+func (w *writer) start(t *testing.T) *writer {
+	t.Helper()
 	if err := ledger.Connect(w.connect).Exec(t.Context(), "DROP TABLE IF EXISTS rows; "+ledger.Table); err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +72,10 @@ func (w *writer) stop() time.Duration {
 // redirect makes the writer use another virtual IP from its next connection on.
 func (w *writer) redirect(ip string) { w.address.Store(net.JoinHostPort(ip, "9999")) }
 
-// dial connects to the address that redirect has set, or else to the given one.
+// bypass makes the writer use the named host's server directly from its next connection on.
+func (w *writer) bypass(name string) { w.address.Store(net.JoinHostPort(addressOf(name), "5432")) }
+
+// dial connects to the address that redirect or bypass has set, or else to the given one.
 func (w *writer) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if moved, ok := w.address.Load().(string); ok {
 		address = moved
