@@ -38,7 +38,7 @@ ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/p
 # These are the packages of SERVERS that make test leaves to make test-ci, to stay within ten minutes.
 SETUPS  = ./test/balancer ./test/cloud ./test/clusters
 
-.PHONY: all help build package release demo check test test-units test-servers lint-aside test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps hooks-deps soak lint bench chaos stress docs fuzz clean
+.PHONY: all help build package release demo check test test-units test-servers lint-aside test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps patroni-deps hooks-deps soak lint bench chaos stress docs fuzz clean
 
 all: build
 
@@ -189,6 +189,11 @@ hooks-deps:
 # The Debian system on which the steps of docs/migrate-pacemaker.md are tested.
 pacemaker-deps:
 	scripts/clean-debian.sh bin/debian-pacemaker iproute2 procps corosync resource-agents pacemaker pacemaker-cli-utils pacemaker-resource-agents
+
+# The Debian system on which the steps of docs/migrate-patroni.md are tested.
+patroni-deps:
+	scripts/clean-debian.sh bin/debian-patroni patroni python3-etcd etcd-server procps
+	systemctl --quiet --root=bin/debian-patroni disable patroni.service etcd.service
 
 # SOAK='-length 1m -every 4s -clients 48 -seed 7' gives a short run.
 SOAK ?= -length 10m

@@ -88,10 +88,10 @@ part-migration: build
 	$(GOTEST) -timeout 30m ./test/migration
 
 part-packages: build packages-deps hooks-deps
-	$(GOTEST) -timeout 40m ./test/packages -skip '^TestMonth|^TestFromPacemaker|^TestMajor|^TestLives'
+	$(GOTEST) -timeout 40m ./test/packages -skip '^TestMonth|^TestFrom|^TestMajor|^TestLives'
 
-part-procedures: build packages-deps pacemaker-deps
-	$(GOTEST) -timeout 40m ./test/packages -run '^TestMonth|^TestFromPacemaker'
+part-procedures: build packages-deps pacemaker-deps patroni-deps
+	$(GOTEST) -timeout 40m ./test/packages -run '^TestMonth|^TestFrom'
 
 part-major: build major-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajor' -skip '^TestMajorInterrupted|^TestMajorLayouts|^TestMajorByHand'

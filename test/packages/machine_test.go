@@ -25,6 +25,7 @@ const (
 	// These are the root file systems that scripts/clean-debian.sh creates. Tests never modify them.
 	debian        = source + "/bin/debian"
 	withPacemaker = source + "/bin/debian-pacemaker"
+	withPatroni   = source + "/bin/debian-patroni"
 	withReceivers = source + "/bin/debian-hooks"
 	// password is the password of all roles. The tests enter it at every password prompt.
 	password = "secret"

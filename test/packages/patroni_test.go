@@ -2,7 +2,6 @@ package packages
 
 import (
 	"os"
-	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
@@ -20,13 +19,12 @@ func TestFromPatroniAndBack(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
 	deb, _ := newDeb(t)
-	root := debianWithPatroni(t)
 	lab := network(t)
 	client, err := lab.Add("client", "10.77.0.50/24")
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := patroniCluster{bootThree(t, lab, root), &writer{client: client}}
+	c := patroniCluster{bootThree(t, lab, withPatroni), &writer{client: client}}
 	defer c.logFailure()
 	c.bootstrap()
 	c.setUpPgproxy(deb)
@@ -46,22 +44,6 @@ func TestFromPatroniAndBack(t *testing.T) {
 	h3.run(patronictl + "switchover --force --candidate " + next)
 	c.awaitManaged(next)
 	t.Logf("the longest time without a write was %v", c.w.stop())
-}
-
-// debianWithPatroni returns a root file system with Patroni and etcd, which do not start at boot. The first call
-// on a machine creates it.
-func debianWithPatroni(t *testing.T) string {
-	t.Helper()
-	const root = source + "/bin/debian-patroni"
-	for _, cmd := range []*exec.Cmd{
-		exec.Command(source+"/scripts/clean-debian.sh", root, "patroni", "python3-etcd", "etcd-server", "procps"),
-		exec.Command("systemctl", "--root="+root, "disable", "patroni.service", "etcd.service"),
-	} {
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v\n%s", cmd, err, out)
-		}
-	}
-	return root
 }
 
 // A patroniCluster is three hosts with Patroni, and their client.
