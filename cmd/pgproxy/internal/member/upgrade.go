@@ -2,6 +2,7 @@ package member
 
 import (
 	"maps"
+	"os"
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -20,13 +21,24 @@ func (noHost) rehearse(cluster.UpgradeRequest) cluster.Rehearsal {
 	return cluster.Rehearsal{Failed: errNoAgent.Error()}
 }
 
-// UseUpgradedPaths gives the section agent the paths of the new version, between a major upgrade and pgproxy upgrade
-// finish.
+// UseUpgradedPaths gives the sections agent and listen.tls the paths of the new version, between a major upgrade and
+// pgproxy upgrade finish.
 func UseUpgradedPaths(c *configs.Config) {
-	if a := c.Agent; a != nil && a.Storage == nil { // pgproxy-disk runs as root, and must not trust data_dir
-		plan, _ := pgupgrade.ReadPlan(c.DataDir) // The agent reports this error. Other users cannot read the file.
-		a.LogFile = plan.CurrentLog(a.Paths(), a.LogFile)
-		a.SetPaths(plan.Current(a.Paths()))
+	a := c.Agent
+	if a == nil || a.Storage != nil { // pgproxy-disk runs as root, and must not trust data_dir
+		return
+	}
+	plan, _ := pgupgrade.ReadPlan(c.DataDir) // The agent reports this error. Other users cannot read the file.
+	if plan.Current(a.Paths()) == a.Paths() {
+		return
+	}
+	a.LogFile = plan.Rewrite(a.LogFile)
+	a.SetPaths(plan.New)
+	for _, k := range tlsKeys(c) {
+		// A standby has the new data directory only after its rebuild.
+		if _, err := os.Stat(plan.Rewrite(*k.path)); err == nil {
+			*k.path = plan.Rewrite(*k.path)
+		}
 	}
 }
 
