@@ -152,6 +152,11 @@ func TestMajorByHand(t *testing.T) {
 		h1.follow("", p.step(10))
 		s.version = 17
 		s.awaitHealthy()
+		s.onServers(func(m *machine) {
+			if m.follow("", strings.TrimSpace(p.step(11))+" --yes"); y.name == "PGDG" {
+				s.contains("the new unit", m.run("systemctl show -p Restart postgresql-17"), "Restart=no")
+			}
+		})
 		s.failOver(y.newData)
 		s.contains("the rows", h2.psql("TABLE log"), "before")
 	})
