@@ -65,7 +65,8 @@ func (s Situation) compareStandby(own string, mine cluster.Observation, b cluste
 		return nil // its agent compares it with the standbys before it starts
 	case !mine.Ready:
 		return fmt.Errorf("%s does not respond, so its WAL cannot be compared with that of %s; start %[1]s and repeat the command, or %[3]s", own, b.Name, alternatives(b))
-	case theirs.LSN <= mine.LSN && theirs.EndUnknown:
+	// A demoted primary never streams, but has replayed all its WAL before it accepts connections.
+	case theirs.LSN <= mine.LSN && theirs.EndUnknown && b.Name != s.State.LastPrimary():
 		return fmt.Errorf("%s has not streamed since its start, so it may have WAL beyond %v; wait for its replay, or %s", b.Name, theirs.LSN, alternatives(b))
 	case theirs.LSN <= mine.LSN:
 		return nil

@@ -37,6 +37,7 @@ func TestCompareServers(t *testing.T) {
 		{name: "another cluster", member: "h2", seen: probes{"h2": standby(2, 300), "h3": foreign}, want: "[h3]"},
 		{name: "a standby starts", member: "h2", seen: probes{"h2": standby(2, 300), "h3": starting}, want: "h3 responds, but its WAL position cannot be read (starting up)"},
 		{name: "a standby replays", member: "h2", seen: probes{"h2": standby(2, 300), "h3": restarted}, want: "h3 has not streamed since its start, so it may have WAL beyond 0/C8; wait"},
+		{name: "the primary is demoted", member: "h2", seen: probes{"h1": restarted, "h2": standby(2, 200)}, want: "[h1]"},
 		{name: "the own standby is down", member: "h2", seen: probes{"h3": standby(2, 300)}, want: "h2 does not respond, so its WAL cannot be compared with that of h3; start h2 and"},
 		{name: "the primary responds", member: "h2", seen: probes{"h1": primary, "h2": standby(2, 500)}, want: "h1 responds as a primary; start pgproxy on h1"},
 		{name: "a successor responds", member: "h1", seen: probes{"h1": primary, "h2": primary}, empty: []string{"h2"}, want: "h2 responds as a primary"},
