@@ -104,7 +104,6 @@ func TestMajorLayouts(t *testing.T) {
 		h2.psql("DROP TABLE poisoned")
 		s.contains("the output", s.succeed(17, ""), "warning: the table public.people in the database app", "to do: in the database app, update extensions")
 		s.onServers(func(m *machine) {
-			m.wait("a standby streams", "", "pgproxy status | grep ' up  *standby .*streaming'")
 			m.run("pgproxy upgrade finish --yes")
 			got := m.run(fmt.Sprintf(`eval "$(pgproxy server layout)"; echo $PG_BIN $PG_DATA $(stat -c %%a $PG_DATA) $(readlink $PG_DATA/pg_wal)
 				cd /srv/db; echo $(ls -d * space/* %s* %s.* 2>/dev/null | grep -v -e before-join -e pgproxy-old -e "^$PG_DATA$" | sed 's/_17_.*/_17/')`, y.data, y.newData))

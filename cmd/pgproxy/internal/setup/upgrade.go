@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
@@ -325,6 +326,9 @@ func (h upgradeHost) copyConfiguration(ctx context.Context, p *pgupgrade.Plan) e
 	})
 }
 
+// probeWait covers several probes at the default health.interval.
+const probeWait = 5 * time.Second
+
 // FinishUpgrade implements pgproxy upgrade finish.
 type FinishUpgrade struct {
 	Dialog
@@ -338,15 +342,20 @@ func (c *FinishUpgrade) Run(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
-	h, err := inspectUpgradeHost(ctx)
-	switch {
-	case err != nil:
+	// Just after the upgrade, this member's last probe may predate the standby's connection.
+	var h upgradeHost
+	unprotected := Await(ctx, probeWait, func(ctx context.Context) error {
+		if h, err = inspectUpgradeHost(ctx); err == nil && h.plan != nil && !slices.ContainsFunc(h.status.Nodes, isStreaming) {
+			return errors.New("no standby streams, so the old directories may still be needed; see pgproxy status")
+		}
+		return nil
+	})
+	if err = errors.Join(err, unprotected); err != nil {
 		return err
-	case h.plan == nil:
+	}
+	if h.plan == nil {
 		c.Printf("No upgrade was prepared on this host, so there is nothing to finish.\n")
 		return nil
-	case !slices.ContainsFunc(h.status.Nodes, isStreaming):
-		return errors.New("no standby streams, so the old directories may still be needed; see pgproxy status")
 	}
 	dirs := append(h.plan.Leftovers(h.cfg.Agent.Paths()), pgupgrade.Directory(h.cfg.DataDir))
 	archiving, err := c.archiveSteps(h)
