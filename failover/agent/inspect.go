@@ -129,7 +129,9 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 		}
 	}
 	if s.State == cluster.ServerStandby {
-		s.onlyInPlace = a.whyOnlyInPlace(dir)
+		if err, ok := errors.AsType[*finalError](a.checkReplaceable()); ok {
+			s.onlyInPlace = err.Error()
+		}
 	}
 	// The cluster may move to a new timeline before the next inspection, so read this also while it is on the server's.
 	if s.State == cluster.ServerStopped && s.WasPrimary {

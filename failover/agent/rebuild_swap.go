@@ -309,19 +309,11 @@ func checkRefillable(dir string) error {
 // directories and swap it in.
 func (a *Agent) checkReplaceable() error {
 	data := a.server.DataDir()
-	dirs := []string{data}
-	links, err := filepath.Glob(filepath.Join(data, "pg_tblspc", "*"))
-	if err != nil {
-		return fmt.Errorf("list tablespaces: %w", err)
-	}
-	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
-		if dir := disk.Resolve(link); dir != link {
-			dirs = append(dirs, dir)
-		}
-	}
-	for _, dir := range dirs {
-		if err := a.checkSiblingDir(dir); err != nil {
-			return err
+	for _, link := range serverDirs(data) {
+		if dir := disk.Resolve(link); link == data || dir != link {
+			if err := a.checkSiblingDir(dir); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -334,18 +326,6 @@ func (a *Agent) checkSiblingDir(dir string) error {
 		return final("cannot create a base backup next to %s: %w; %s", dir, refused, a.inPlaceHint())
 	}
 	return err
-}
-
-// whyOnlyInPlace returns the error that checkSiblingDir would give a rebuild of the data directory, or "".
-func (a *Agent) whyOnlyInPlace(data string) string {
-	for _, link := range serverDirs(data) {
-		if dir := disk.Resolve(link); link == data || dir != link {
-			if err, ok := errors.AsType[*finalError](a.checkSiblingDir(dir)); ok {
-				return err.Error()
-			}
-		}
-	}
-	return ""
 }
 
 // killBaseBackups kills the pg_basebackup processes that a killed pgproxy left writing into dir.
