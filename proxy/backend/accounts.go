@@ -204,6 +204,9 @@ func (a *accountQueries) resolve(q *accountQuery) {
 			return
 		}
 		found, err := a.queryServer(b, q.names, limit)
+		if primary {
+			a.monitor.primaryUnanswered.Store(unanswered(err))
+		}
 		if err == nil {
 			a.deliver(q, found, primary, asked)
 			return

@@ -71,10 +71,16 @@ func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnCon
 	return conn, err
 }
 
+// unanswered reports whether a lookup has failed because the server was out of reach, too slow, or starting or stopping.
+func unanswered(err error) bool {
+	pg, answered := errors.AsType[*pgconn.PgError](err)
+	return err != nil && (!answered || pgerrcode.IsOperatorIntervention(pg.Code))
+}
+
 // awaitsUpgradedPrimary reports whether a lookup has failed because an upgrade has given up the standbys, and the new
 // primary is not usable yet. The standbys may shut down before this member has seen the commit.
 func awaitsUpgradedPrimary(s *cluster.State, err error) bool {
-	if pg, answered := errors.AsType[*pgconn.PgError](err); err == nil || answered && !pgerrcode.IsOperatorIntervention(pg.Code) {
+	if !unanswered(err) {
 		return false
 	}
 	return s.Upgrading() != nil || s.Upgrade != nil && s.Upgrade.Committed && len(usable(s)) <= 1 &&

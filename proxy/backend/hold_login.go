@@ -19,7 +19,7 @@ func (c *Connector) HoldLogin(ctx context.Context, user string, limit, cache tim
 		if access != nil && (!access.Asked.Before(began) || c.Users().Decides(user) || access.Fresh != nil && time.Since(access.Asked) < cache) {
 			return access
 		}
-		if awaitsOnlyServer(c.deps.State(), c.monitor.noTermSince.Load() == nil) {
+		if awaitsOnlyServer(c.deps.State(), !c.monitor.primaryUnanswered.Load()) {
 			awaited = time.Now()
 		}
 		// The lease on a new primary arrives after the state that names it, and its first lookups can time out.
@@ -35,10 +35,10 @@ func (c *Connector) HoldLogin(ctx context.Context, user string, limit, cache tim
 }
 
 // awaitsOnlyServer reports whether pgproxy is about to provide a primary, and no standby can run a lookup meanwhile.
-// A server on a DRBD disk also counts while it is down or this member is not leased, because the loss of its host
-// can take the leader away before an operation begins, and a crash begins none.
-func awaitsOnlyServer(s *cluster.State, leased bool) bool {
-	if s.Operation == nil && (!s.OnDisk(s.LastPrimary()) || s.UpPrimary() != nil && leased) {
+// A server on a DRBD disk also counts while it is down or does not answer. An operation begins only some time after
+// the loss of its host, and none begins when the server crashes or DRBD freezes its disk.
+func awaitsOnlyServer(s *cluster.State, answers bool) bool {
+	if s.Operation == nil && (!s.OnDisk(s.LastPrimary()) || s.UpPrimary() != nil && answers) {
 		return false
 	}
 	return !slices.ContainsFunc(usable(s), func(b cluster.Backend) bool { return b.Name != s.Primary })

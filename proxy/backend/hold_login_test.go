@@ -29,15 +29,13 @@ func TestHoldLogin(t *testing.T) {
 		{"a move, and a recent result", moving, time.Second, 20 * time.Second, 0},
 		{"a move, and a standby", &withStandby, cache, 20 * time.Second, 0},
 		{"a crash on DRBD", &cluster.State{Primary: "h1", Backends: down, Disk: disk}, 0, time.Second, time.Second + lease},
-		{"no lease on DRBD", &cluster.State{Primary: "h1", Backends: up, Disk: disk}, 0, 9 * time.Second, 9*time.Second + lease},
+		{"no answer on DRBD", &cluster.State{Primary: "h1", Backends: up, Disk: disk}, 0, 9 * time.Second, 9*time.Second + lease},
 		{"an ordinary server is down", &cluster.State{Primary: "h1", Backends: down}, 0, time.Second, 0},
 	} {
 		connector := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			if c.state.UpPrimary() != nil {
-				connector.monitor.noTermSince.Store(new(began.Add(-leaseWait)))
-			}
+			connector.monitor.primaryUnanswered.Store(c.state.UpPrimary() != nil)
 			connector.deps.State = func() *cluster.State {
 				if time.Since(began) < c.back {
 					return c.state

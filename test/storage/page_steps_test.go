@@ -98,7 +98,14 @@ func TestRealPageNewPair(t *testing.T) {
 	p.shutDown("h1")
 	p.awaitOwner("h2")
 	awaitWrite(t, w)
-	w.Finish(0)
+	for _, refusal := range w.Finish(0).Refused {
+		if strings.Contains(refusal, "cannot look up role") {
+			t.Errorf("a login failed: %s\nwant that it waits for the server", refusal)
+		}
+	}
+	if events := p.must("h2", "pgproxy events"); !strings.Contains(events, "h1: switchover begins: its host is shutting down") {
+		t.Errorf("the events are\n%s\nwant a switchover for the shutdown of h1", events)
+	}
 }
 
 // TestRealPageFromPacemaker follows the page for a pair without a witness that Pacemaker manages. Its client keeps
