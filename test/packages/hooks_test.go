@@ -59,7 +59,7 @@ func TestHookRecipes(t *testing.T) {
 
 	m.run("echo 'nonsense: 1' >>" + config)
 	mail("h1 has the problem file_faulty")
-	alerts("file_faulty pgproxy_test")
+	alerts("configuration file_faulty pgproxy_test") // an error in the file raises two problems
 	m.run("sed -i '$d' " + config)
 	mail("h1 no longer has the problem file_faulty")
 	alerts("pgproxy_test")
