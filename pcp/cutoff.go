@@ -68,7 +68,7 @@ func (c *CutOff) Describe() (condition, explanation string) {
 		explanation = "there was no primary at that time, but a server may have been promoted since."
 	}
 	if len(c.Others) > 0 {
-		explanation += " Run the command on " + strings.Join(c.Others, " or ") + ". " + takeoverHint
+		explanation += " Repeat your command on " + strings.Join(c.Others, " or ") + ". " + takeoverHint
 	}
 	return noMajority, explanation
 }

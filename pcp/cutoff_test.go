@@ -25,7 +25,7 @@ func TestCutOff(t *testing.T) {
 	if !ok || cut.Member != "h1" || cut.Primary != "h1" || time.Since(cut.Since) < time.Minute || strings.Join(cut.Others, " ") != "h2 h3 w" {
 		t.Fatalf("nodes: %v, want a CutOff", err)
 	}
-	if text := cut.Error(); !strings.HasPrefix(text, "h1 HAS NO MAJORITY since ") || !strings.HasSuffix(text, " Run the command on h2 or h3 or w. "+takeoverHint) {
+	if text := cut.Error(); !strings.HasPrefix(text, "h1 HAS NO MAJORITY since ") || !strings.HasSuffix(text, " Repeat your command on h2 or h3 or w. "+takeoverHint) {
 		t.Errorf("it says %q", text)
 	}
 	for i, want := range []string{"up", "up", "unknown", "unknown"} { // h1 can reach its own server and h2

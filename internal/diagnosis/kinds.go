@@ -24,7 +24,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "commits_wait", Public: public.Always("synchronous_standby_names"),
-		Meaning: "Too few of the standbys in `synchronous_standby_names` are connected.",
+		Meaning: "A commit is waiting, and too few of the standbys in `synchronous_standby_names` are connected.",
 		Remedy:  "See [Troubleshooting](troubleshooting.md#commits-wait).",
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "Commits on $backend wait for a missing synchronous standby"},
 	},
@@ -227,7 +227,7 @@ var Kinds = []Kind{
 	{
 		Name: "login_refused", Public: public.RefusedMembers,
 		Meaning: "A server rejects the monitor role. New clients may be unable to log in, but this causes no failover.",
-		Remedy:  "Check the role's password and connection limit, and `pg_hba.conf`.",
+		Remedy:  "Correct `monitor.password_file` on the members that the message names, and run `pgproxy reload` there. Also check the role's connection limit and `pg_hba.conf`.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend rejects the monitor role"},
 	},
 	{
@@ -351,7 +351,7 @@ var Kinds = []Kind{
 	{
 		Name: "archive_fails", Public: public.WALFile,
 		Meaning: "The last run of `archive_command` failed, and WAL is waiting to be archived.",
-		Remedy:  "Read the server log.",
+		Remedy:  "Repair the error that the [server log](installation.md#layouts) shows. `pg_wal` grows until then.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "WAL archiving fails on $backend"},
 	},
 	{
@@ -418,7 +418,7 @@ var Kinds = []Kind{
 	{
 		Name: "server_needs_restart", Severity: Note, Public: public.Settings,
 		Meaning: "A changed PostgreSQL setting takes effect only after the server is [restarted](administration.md#rolling-restart).",
-		Remedy:  "Run `pgproxy restart`.",
+		Remedy:  "Run `pgproxy restart --pending`.",
 		Alert:   Alert{Level: "info", For: "15m", Summary: "PostgreSQL on $backend needs a restart to apply its settings"},
 	},
 	{

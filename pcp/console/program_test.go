@@ -331,7 +331,7 @@ func TestCutOff(t *testing.T) {
 		w.Header().Set("Pgproxy-Cut-Off", `{"member":"h1","since":"2026-03-01T12:00:00Z","primary":"h1","others":["h2","h3"]}`)
 		respondWith(`[{"name":"h1","address":"10.77.0.11:5432","status":"up","role":"unknown","was":"primary"}]`)(w, r)
 	}}.serve(t)
-	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: the last known primary is h1, but another server may have been promoted. Run the command on h2 or h3. " +
+	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: the last known primary is h1, but another server may have been promoted. Repeat your command on h2 or h3. " +
 		"If the lost hosts are off, run pgproxy takeover here.\n"
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes")
 	if status != exitFailure || stderr != "" || !strings.HasPrefix(stdout, notice+"\nNAME ") {
