@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Downloads the regression suite of the installed PostgreSQL version into DIRECTORY, from the source package of Debian's
-# postgresql-15. It also compiles the C functions that the suite loads.
-# usage: scripts/regression-suite.sh DIRECTORY
+# Downloads the regression suite of the PostgreSQL version that is installed on this machine, or below ROOT, into
+# DIRECTORY. It comes from the source package of Debian's postgresql-15. The script also compiles the C functions that the suite loads.
+# usage: scripts/regression-suite.sh DIRECTORY [ROOT]
 set -euo pipefail
 
-version=$(dpkg-query -W -f '${Version}' postgresql-15)
+version=$(dpkg-query --admindir="${2:-}/var/lib/dpkg" -W -f '${Version}' postgresql-15)
 mkdir -p "$1"
 cd "$1"
 if [ "$(cat version 2>/dev/null)" = "$version" ]; then exit 0; fi

@@ -99,9 +99,10 @@ part-major: build major-deps
 part-major-layouts: build major-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajorLayouts|^TestMajorByHand'
 
+# The suite is that of the oldest server in the test, because a newer one has scripts that crash it.
 part-conversion: major-deps deps-regress
-	scripts/regression-suite.sh bin/regression
-	PGPROXY_REGRESSION_SUITE=$(CURDIR)/bin/regression $(GOTEST) -timeout 30m ./test/conversion
+	scripts/regression-suite.sh bin/regression-oldest bin/debian
+	PGPROXY_REGRESSION_SUITE=$(CURDIR)/bin/regression-oldest $(GOTEST) -timeout 30m ./test/conversion
 
 part-major-faults: build major-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajorInterrupted'
