@@ -1,6 +1,8 @@
 package backend
 
 import (
+	"context"
+	"net"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,6 +55,30 @@ func TestHoldLogin(t *testing.T) {
 			})
 			if got := time.Since(began); got != c.want {
 				t.Errorf("%s: the login waited for %v, want %v", c.name, got, c.want)
+			}
+		})
+	}
+}
+
+// TestHoldLoginForSilentServer checks that a login waits for a server on DRBD that the cluster state still lists as up,
+// and that it does not wait for an ordinary one.
+func TestHoldLoginForSilentServer(t *testing.T) {
+	const limit = 20 * time.Second
+	up := []cluster.Backend{{Name: "h1", Address: "127.0.0.1:1", Status: cluster.StatusUp, Role: cluster.RolePrimary}}
+	for _, disk := range []*diskowner.Disk{{Hosts: []string{"h1", "h2"}}, nil} {
+		connector := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
+		connector.deps.State = func() *cluster.State { return &cluster.State{Primary: "h1", Backends: up, Disk: disk} }
+		connector.deps.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			connector.HoldLogin(t.Context(), "app", limit, time.Minute, func() *auth.Access {
+				return connector.Access(t.Context(), auth.AccountName{User: "app", Database: "app"})
+			})
+			if got, want := time.Since(began), disk != nil; (got >= limit) != want {
+				t.Errorf("with the disk %v, the login waited for %v; want the whole %v: %t", disk, got, limit, want)
 			}
 		})
 	}
