@@ -221,7 +221,7 @@ var Kinds = []Kind{
 	{
 		Name: "configuration", Public: public.Differs,
 		Text:    "%s",
-		Meaning: "A member's file differs from the cluster's configuration.",
+		Meaning: "A member's file differs from the cluster's configuration, or has an error.",
 		Remedy:  "Make the files [match](configuration.md#keys-that-must-match-on-all-members).",
 	},
 	{
