@@ -25,7 +25,7 @@ func markBackendsDown(p *pass) {
 
 // stoppedForSwitchover reports whether b is not running because a switchover has stopped it. The members
 // often notice the stop only after the switchover has ended, so the last completed switchover counts too. It
-// counts only while b has no role, that is, until b returns as a standby.
+// counts only until the status or the role of b changes again.
 func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	agent := p.agentReport(b)
 	if p.state.Format < cluster.ThirdRelease || agent == nil || agent.Postmaster == cluster.PostmasterKilled || p.views[b.Name].finding.verdict != verdictDead || b.Role != cluster.RoleUnknown {
@@ -35,7 +35,7 @@ func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 		return o.Kind.Planned() && o.Old == b.Name && o.Phase != cluster.PhaseBarrier
 	}
 	c := p.state.LastChange()
-	return c != nil && c.Kind == cluster.Switchover && c.From == b.Name
+	return c != nil && c.Kind == cluster.Switchover && c.From == b.Name && !b.Since.After(c.At)
 }
 
 // whyDown returns the reason why the backend is down. If pgproxy manages failover, the reason names the
