@@ -168,15 +168,19 @@ func (s *stage) awaitSchema(ctx context.Context) error {
 
 // awaitNotified waits until pgproxy has received the notifications for all schema changes so far. It sends a
 // marker on the same channel and waits for it in pgproxy's log. It does not wait for the catalog to be
-// reloaded, and it returns immediately if pgproxy is not listening.
+// reloaded. If pgproxy is not listening, as after a restart, it cannot keep reads away from a standby that lacks a
+// direct change. awaitNotified then waits until the standby has replayed the change.
 func (s *stage) awaitNotified(ctx context.Context) error {
 	for {
 		s.markers++
 		word := fmt.Sprintf("test %d.", s.markers)
 		told := s.proxy.Logged(word)
 		listens, err := s.cluster.Primary().QueryValue(ctx, pgtest.AppDatabase, "SELECT count(*) || pg_notify('pgproxy_ddl', '"+word+"')::text "+listeners)
-		if err != nil || listens == "0" {
+		if err != nil {
 			return err
+		}
+		if listens == "0" {
+			return s.cluster.WaitForCatchup(ctx)
 		}
 		again := time.NewTimer(time.Second) // Retry, because pgproxy's listening connection may just have closed.
 		defer again.Stop()
