@@ -10,8 +10,8 @@ import (
 )
 
 // HoldLogin returns the result of lookUp for a login of user. While the only server that could look up the role is
-// being moved or restarted, it repeats the lookup for up to limit, as a statement would wait for the primary. A login
-// does not wait if it can use a cached result that is younger than cache.
+// expected back (see awaitsOnlyServer), it repeats the lookup for up to limit, as a statement would wait for the
+// primary. A login does not wait if it can use a cached result that is younger than cache.
 func (c *Connector) HoldLogin(ctx context.Context, user string, limit, cache time.Duration, lookUp func() *auth.Access) *auth.Access {
 	var awaited time.Time // when a server was last known to be on its way
 	for began := time.Now(); ; {
