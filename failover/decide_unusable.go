@@ -283,13 +283,15 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	if p.whyUnusable(primary) != nil {
 		return p.whyNoFailover(primary) == nil
 	}
+	v := p.views[primary.Name]
 	// A new leader has not yet observed the primary for long enough to find it cut off from the clients.
-	if v := p.views[primary.Name]; v.reached < p.majority() && p.evidence(primary, v.probes).runningFor < goneAfter {
+	if v.reached < p.majority() && p.evidence(primary, v.probes).runningFor < goneAfter {
 		return true
 	}
 	// A leader on the primary's host may have lost a voter with the clients' network. It then cannot see that a
-	// majority reaches the standby, but the next leader will.
-	unheard := slices.ContainsFunc(p.in.Voters, func(m string) bool { return !p.in.present(m) })
+	// majority reaches the standby, but the next leader will. With a long lease, that voter's probes expire while
+	// it still counts as present.
+	unheard := v.reached+len(v.failed) < len(p.in.Voters)
 	if unheard && p.standbysReachedBy(p.membersCutFrom(primary, goneAfter)) != nil {
 		return true
 	}
