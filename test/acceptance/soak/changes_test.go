@@ -3,7 +3,9 @@ package soak
 import (
 	"fmt"
 	"math/rand/v2"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -22,6 +24,7 @@ type world struct {
 	proxy     *proxytest.Proxy
 	random    *rand.Rand
 	passwords string
+	rotation  rotation
 
 	roles    []string
 	changes  int
@@ -54,8 +57,23 @@ func (w *world) addRole(role string) {
 	w.setPassword(role)
 }
 
+// A rotation records when a password was last being replaced.
+type rotation struct{ last atomic.Pointer[time.Time] }
+
+func (r *rotation) mark() { r.last.Store(new(time.Now())) }
+
+// recent reports whether a login that has just ended may have overlapped the rotation. Its client may have read the
+// old password, or pgproxy may have used role data that was up to 200 ms old, as the manual says under auth.cache.
+// The rest of the allowance is for the login itself on a busy machine.
+func (r *rotation) recent() bool {
+	last := r.last.Load()
+	return last != nil && time.Since(*last) < 2*time.Second
+}
+
 func (w *world) setPassword(role string) {
 	w.t.Helper()
+	w.rotation.mark()
+	defer w.rotation.mark()
 	password := fmt.Sprintf("%s-%d", role, w.changes)
 	w.execute(fmt.Sprintf("ALTER ROLE %s PASSWORD '%s'", role, password))
 	if err := writePassword(w.passwords, role, password); err != nil {

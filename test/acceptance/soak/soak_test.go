@@ -63,7 +63,8 @@ func compareErrors(a, b clientError) int { return strings.Compare(a.String(), b.
 
 // A journal collects the errors and notifications of either the direct or the proxied clients.
 type journal struct {
-	mu struct {
+	rotation *rotation
+	mu       struct {
 		sync.Mutex
 		errors   map[clientError]int    // number of occurrences
 		examples map[clientError]string // time and client of the first occurrence
@@ -71,8 +72,8 @@ type journal struct {
 	}
 }
 
-func newJournal() *journal {
-	j := &journal{}
+func newJournal(r *rotation) *journal {
+	j := &journal{rotation: r}
 	j.mu.errors, j.mu.examples, j.mu.received = map[clientError]int{}, map[clientError]string{}, map[string]map[int]int{}
 	return j
 }
@@ -92,6 +93,10 @@ func (j *journal) add(driver string, e event) {
 		text := e.Text
 		if _, said, ok := strings.Cut(text, "FATAL:  "); ok { // libpq prefixes the message with the server's address.
 			text = said
+		}
+		// Only chance decides on which side a login overlaps a rotation, so the sides cannot be compared in this.
+		if strings.HasPrefix(text, "password authentication failed") && j.rotation.recent() {
+			return
 		}
 		kind := clientError{driver, e.Op, e.State, varying.ReplaceAllString(text, "#")}
 		if j.mu.errors[kind]++; j.mu.errors[kind] == 1 {
@@ -114,7 +119,7 @@ func TestSoak(t *testing.T) {
 	})
 	w := &world{t: t, cluster: c, proxy: p, random: rand.New(rand.NewPCG(*seed, 0)), passwords: t.TempDir()}
 	w.execute(schema)
-	sides := map[string]*journal{"direct": newJournal(), "proxy": newJournal()}
+	sides := map[string]*journal{"direct": newJournal(&w.rotation), "proxy": newJournal(&w.rotation)}
 	var programs []*program
 	for _, side := range slices.Sorted(maps.Keys(sides)) {
 		for _, driver := range drivers {
