@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -79,6 +81,26 @@ func (r commandTest) archive(h *rig.Host) string {
 	return file
 }
 
+// awaitKnownArchived archives all WAL of the primary, and waits until the standby's agent has recorded that.
+func (r commandTest) awaitKnownArchived(standby, primary *rig.Host) {
+	text, err := primary.Query(r.Context(), "SELECT pg_current_wal_lsn()::text")
+	r.must(err)
+	end, err := cluster.ParseLSN(text)
+	r.must(err)
+	r.archive(primary)
+	await.Until(r, standby.Name+" knows what is archived", func(context.Context) error {
+		var known cluster.Archived
+		content, err := os.ReadFile(filepath.Join(standby.MemberDir, "agent", "archive_position.json"))
+		if err == nil {
+			err = json.Unmarshal(content, &known)
+		}
+		if err == nil && known.To < end {
+			err = fmt.Errorf("got the position %v, want at least %v", known.To, end)
+		}
+		return err
+	})
+}
+
 func (r commandTest) expect(h *rig.Host, sql, want string) {
 	r.Helper()
 	await.Until(r, h.Name+": "+sql, func(ctx context.Context) error {
@@ -136,7 +158,9 @@ func (r commandTest) primaryLostDuringReplay() {
 // delayedSegment fails over from h2 to h1, which discards an archived row. The archive then lacks the first segment of the
 // new timeline, so that the restored h3 replays that row.
 func (r commandTest) delayedSegment() {
-	r.archive(r.h2)
+	// h2 has just been promoted. Until h1 has learned how far h2 has archived, h1's promotion would report
+	// archive_hole, and the rebuild would not use the command.
+	r.awaitKnownArchived(r.h1, r.h2)
 	r.must(r.write("INSERT INTO marks VALUES ('last')"))
 	for _, h := range []*rig.Host{r.h1, r.h3} {
 		r.expect(h, "SELECT count(*)::text FROM marks", "3")
