@@ -574,8 +574,8 @@ unrouted: allow
   # 0 means the same as `heartbeat`.
   #leader_lease: 0s
   # The duration of a member's permission to use the primary. Members renew it four times in this
-  # period. A failover waits until an unreachable member's lease has expired, so a longer lease
-  # makes such failovers slower. Range: 200ms to 1m.
+  # period, and at least once a second. A failover waits until an unreachable member's lease has
+  # expired, so a longer lease makes such failovers slower. Range: 200ms to 1m.
   #lease: 1s
   # What one of exactly two members does when the other stops responding. Both must use the same
   # value. With `wait`, writes stop until you run `pgproxy takeover`. With `primary_continues`, the

@@ -41,7 +41,7 @@ type Input struct {
 	Retries   int           // health.retries
 	Interval  time.Duration // health.interval
 	Timeout   time.Duration // health.timeout
-	Lease     time.Duration // watchdog.lease; a member reports four times per lease
+	Lease     time.Duration // watchdog.lease; a member reports at least four times per lease
 	StartWait time.Duration // failover.start_wait
 	// These durations are failover.restart_wait, failover.promote_wait, failover.stop_wait,
 	// failover.disk_wait, failover.hung_after and hold.drain.

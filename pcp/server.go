@@ -43,9 +43,8 @@ const (
 	commandTimeout = 10 * time.Second // timeout for a Raft command, a membership change or a reload
 	reportTimeout  = 2 * time.Second  // timeout for fetching reports or querying other members
 	promoteWait    = 10 * time.Minute // how long promote waits for the operation to succeed or fail
-	// staleAfter is the age at which a member's report is ignored. With the default lease, members report
-	// four times a second.
-	staleAfter = 5 * time.Second
+	// staleAfter is the age at which a member's report is ignored.
+	staleAfter = 5 * cluster.MaxReportInterval
 )
 
 // reopenDelay is the delay between attempts to open a listener. A failure is not fatal, because pgproxy can

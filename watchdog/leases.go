@@ -53,8 +53,9 @@ type leaseResponse struct {
 	Primary *primaryProbe `json:"primary,omitempty"`
 }
 
-// requestLeases requests a lease from the leader four times per lease period, until ctx ends. It sends a
-// request at once after Nudge, and retries quickly after a failure, unless there is no leader.
+// requestLeases requests a lease from the leader four times per lease period, and at least once per
+// cluster.MaxReportInterval, until ctx ends. It sends a request at once after Nudge, and retries quickly after
+// a failure, unless there is no leader.
 func (w *Watchdog) requestLeases(ctx context.Context) {
 	t := time.NewTimer(0)
 	defer t.Stop()
@@ -63,7 +64,8 @@ func (w *Watchdog) requestLeases(ctx context.Context) {
 		asked := w.suspendClock.Now()
 		err := w.requestLease(ctx, nudge, asked)
 		// The leader may grant shorter leases than this member would.
-		interval := min(w.cfg.Lease, cmp.Or(time.Duration(w.leaderLease.Load()), w.cfg.Lease)) / 4
+		length := min(w.cfg.Lease, cmp.Or(time.Duration(w.leaderLease.Load()), w.cfg.Lease))
+		interval := min(length/4, cluster.MaxReportInterval)
 		next := interval
 		if err == nil {
 			nudge = false

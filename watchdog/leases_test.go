@@ -58,6 +58,28 @@ func TestFollowerThatIsCutOffLosesItsLease(t *testing.T) {
 	})
 }
 
+// TestReportsStayFresh checks that the leader's reports of healthy members never count as outdated, which
+// would be recorded as an outage.
+func TestReportsStayFresh(t *testing.T) {
+	for _, length := range []time.Duration{Default().Lease, 13 * time.Second, maxLease} {
+		t.Run(length.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := newGroup(t, "h1", "h2", "h3")
+				g.cfg.Lease = length
+				leader := g.lease()
+				for range 200 {
+					time.Sleep(100 * time.Millisecond)
+					for name := range g.members {
+						if r := leader.Reports()[name]; r.Stale(time.Now()) {
+							t.Fatalf("the report of %s is %v old, want at most %v", name, time.Since(r.At), cluster.MaxReportInterval)
+						}
+					}
+				}
+			})
+		})
+	}
+}
+
 func TestLeaderThatIsCutOffGrantsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, old := newLeased(t)

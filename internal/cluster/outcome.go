@@ -101,8 +101,11 @@ const (
 	// settleTime is how long a member must have been able to write again after a failure before its success
 	// counts against another member that still fails.
 	settleTime = 2 * time.Second
+	// MaxReportInterval is the longest time between two reports of a member, however long the lease is. The
+	// readers of reports rely on it when they judge a report's age.
+	MaxReportInterval = time.Second
 	// staleReport is the age at which a report is considered outdated.
-	staleReport = 3 * time.Second
+	staleReport = 3 * MaxReportInterval
 )
 
 // Stale reports whether the report is outdated.

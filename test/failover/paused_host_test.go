@@ -80,6 +80,13 @@ func TestPausedHost(t *testing.T) {
 
 	primary := in.Host("h1")
 	writes()
+	settles(0, primary)
+	// The long lease must not make the members of an idle cluster seem unreachable.
+	for end := time.Now().Add(pause + 2*time.Second); time.Now().Before(end); time.Sleep(500 * time.Millisecond) {
+		if out, err := primary.PCP(ctx, "status"); err != nil {
+			t.Fatalf("got %v, want no problem in an idle cluster:\n%s", err, out)
+		}
+	}
 	for round := range 2 {
 		leader := findLeader()
 		if round == 1 { // move the primary onto the leader's host, or away from it
@@ -88,6 +95,11 @@ func TestPausedHost(t *testing.T) {
 			} else {
 				primary = leader
 			}
+			// A request that was sent during the pause arrives with TCP's next retransmission, seconds later.
+			await.Until(t, "all members report again", func(ctx context.Context) error {
+				members, err := leader.PCP(ctx, "watchdog", "-o", "json")
+				return errors.Join(err, await.Equal(strings.Count(members, `"version"`), len(in.Hosts)))
+			})
 			_, err := leader.PCP(ctx, "promote", primary.Name)
 			must(err)
 			settles(0, leader)

@@ -65,7 +65,7 @@ func (g *Grantor) Longest(now time.Time) time.Duration {
 // Grant grants a lease to a member. s is the cluster state that the leader has applied. sent is when the
 // leader asked the majority to confirm its leadership for this request, and now is a time after that
 // confirmation. The lease ends at most one lease length after sent. Grant returns ErrRound if less than a
-// quarter of that time remains, which is the interval between requests.
+// quarter of that time remains, which is the longest interval between requests.
 //
 // A lease that names the primary is recorded, so that BarrierPassed can wait for it. No lease names the
 // primary while another member may still hold a lease on a different server. That can happen after a
