@@ -3,7 +3,7 @@ package soak
 import (
 	"fmt"
 	"math/rand/v2"
-	"sync/atomic"
+	"sync"
 	"testing"
 	"time"
 
@@ -24,7 +24,7 @@ type world struct {
 	proxy     *proxytest.Proxy
 	random    *rand.Rand
 	passwords string
-	rotation  rotation
+	rotations rotations
 
 	roles    []string
 	changes  int
@@ -57,23 +57,24 @@ func (w *world) addRole(role string) {
 	w.setPassword(role)
 }
 
-// A rotation records when a password was last being replaced.
-type rotation struct{ last atomic.Pointer[time.Time] }
+// staleRoles is how old the role data of a login may be, as the manual says under auth.cache.
+const staleRoles = 200 * time.Millisecond
 
-func (r *rotation) mark() { r.last.Store(new(time.Now())) }
+// rotations holds, by role, when the last change of its password ended. The time is zero during a change.
+type rotations struct{ ended sync.Map }
 
-// recent reports whether a login that has just ended may have overlapped the rotation. Its client may have read the
-// old password, or pgproxy may have used role data that was up to 200 ms old, as the manual says under auth.cache.
-// The rest of the allowance is for the login itself on a busy machine.
-func (r *rotation) recent() bool {
-	last := r.last.Load()
-	return last != nil && time.Since(*last) < 2*time.Second
+// overlaps reports whether a login that began at the given time may have been refused because of a change of the
+// password. Its client may have read the old password, or pgproxy may have used the old verifier.
+func (r *rotations) overlaps(role string, began time.Time) bool {
+	stored, _ := r.ended.Load(role)
+	ended, ok := stored.(time.Time)
+	return ok && (ended.IsZero() || began.Sub(ended) <= staleRoles)
 }
 
 func (w *world) setPassword(role string) {
 	w.t.Helper()
-	w.rotation.mark()
-	defer w.rotation.mark()
+	w.rotations.ended.Store(role, time.Time{})
+	defer func() { w.rotations.ended.Store(role, time.Now()) }()
 	password := fmt.Sprintf("%s-%d", role, w.changes)
 	w.execute(fmt.Sprintf("ALTER ROLE %s PASSWORD '%s'", role, password))
 	if err := writePassword(w.passwords, role, password); err != nil {

@@ -6,12 +6,14 @@ const { Client } = require('pg')
 
 const share = JSON.parse(process.argv[2])
 let stopping = false
+const logins = new Map() // when each client began its last login
 const pause = (seconds) => new Promise((resolve) => setTimeout(resolve, seconds * 1000))
 const tell = (client, op, err, id = 0) => console.log(JSON.stringify({
-  client, op, id, ...(err && { state: err.code?.length === 5 ? err.code : '', text: err.message }),
+  client, op, id, ...(err && { state: err.code?.length === 5 ? err.code : '', text: err.message, login: logins.get(client) }),
 }))
 
-async function connect () {
+async function connect (client) {
+  logins.set(client, Date.now())
   const password = fs.readFileSync(`${share.passwords}/${share.role}`, 'utf8')
   const conn = new Client({ host: '127.0.0.1', port: share.port, database: 'app', user: share.role, password })
   conn.on('error', (err) => { conn.lost ||= err })
@@ -46,7 +48,7 @@ async function work (number) {
     await pause(share.pace * (0.5 + Math.random()))
     let op = 'connect'
     try {
-      conn ||= await connect()
+      conn ||= await connect(name)
       op = ['read', 'read', 'write', 'transaction'][Math.floor(Math.random() * 4)]
       await ops[op](conn, 1 + Math.floor(Math.random() * 1000))
       if (Math.random() < 0.05) {
@@ -68,7 +70,7 @@ async function work (number) {
 async function listen (number) {
   const name = `${share.role}-${number}`
   try {
-    const conn = await connect()
+    const conn = await connect(name)
     conn.on('notification', (n) => tell(name, 'notified', undefined, +n.payload))
     await conn.query('LISTEN soak')
     tell(name, 'listening')

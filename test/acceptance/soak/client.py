@@ -6,6 +6,7 @@ import random
 import select
 import sys
 import threading
+import time
 
 share = json.loads(sys.argv[1])
 if share["driver"] == "psycopg":
@@ -14,18 +15,20 @@ else:
     import psycopg2 as driver
 stopped = threading.Event()
 printing = threading.Lock()
+logins = {}  # when each client began its last login
 
 
 def tell(client, op, err=None, id=0):
     event = {"client": client, "op": op, "id": id}
     if err is not None:
         state = getattr(err, "sqlstate", None) or getattr(err, "pgcode", None) or ""
-        event |= {"state": state, "text": f"{err}".split("\n")[0] or type(err).__name__}
+        event |= {"state": state, "text": f"{err}".split("\n")[0] or type(err).__name__, "login": logins[client]}
     with printing:
         print(json.dumps(event), flush=True)
 
 
-def connect():
+def connect(client):
+    logins[client] = time.time_ns() // 1_000_000
     with open(share["passwords"] + "/" + share["role"]) as f:
         password = f.read()
     conn = driver.connect(host="127.0.0.1", port=share["port"], dbname="app", user=share["role"], password=password)
@@ -63,7 +66,7 @@ def work(number):
         op = "connect"
         try:
             if conn is None:
-                conn = connect()
+                conn = connect(name)
             f = random.choice((read, read, write, transaction))
             op = f.__name__
             f(conn, random.randint(1, 1000))
@@ -80,7 +83,7 @@ def listen(number):
     """Listens until the run ends. It polls the socket, which works with both drivers."""
     name = f"{share['role']}-{number}"
     try:
-        conn = connect()
+        conn = connect(name)
         conn.cursor().execute("LISTEN soak")
         tell(name, "listening")
         if share["driver"] == "psycopg":

@@ -112,10 +112,11 @@ type client struct {
 	share
 	name   string
 	report func(event)
+	login  time.Time // when the last login began
 }
 
 func (c *client) fail(op string, err error) {
-	e := event{Client: c.name, Op: op, Text: err.Error()}
+	e := event{Client: c.name, Op: op, Text: err.Error(), Login: c.login.UnixMilli()}
 	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
 		e.State, e.Text = refusal.Code, refusal.Message
 	}
@@ -125,6 +126,7 @@ func (c *client) fail(op string, err error) {
 // connect opens a connection. It cannot be canceled, because a canceled attempt would be recorded as an
 // error.
 func (c *client) connect() (*pgx.Conn, error) {
+	c.login = time.Now()
 	password, err := os.ReadFile(filepath.Join(c.Passwords, c.Role))
 	if err != nil {
 		return nil, err

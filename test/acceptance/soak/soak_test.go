@@ -50,6 +50,7 @@ type event struct {
 	ID     int    `json:"id"` // number of the notification
 	State  string `json:"state"`
 	Text   string `json:"text"`
+	Login  int64  `json:"login"` // for an error: when the client began its last login, in Unix milliseconds
 }
 
 // A clientError identifies a kind of error that a client received.
@@ -63,8 +64,8 @@ func compareErrors(a, b clientError) int { return strings.Compare(a.String(), b.
 
 // A journal collects the errors and notifications of either the direct or the proxied clients.
 type journal struct {
-	rotation *rotation
-	mu       struct {
+	rotations *rotations
+	mu        struct {
 		sync.Mutex
 		errors   map[clientError]int    // number of occurrences
 		examples map[clientError]string // time and client of the first occurrence
@@ -72,8 +73,8 @@ type journal struct {
 	}
 }
 
-func newJournal(r *rotation) *journal {
-	j := &journal{rotation: r}
+func newJournal(r *rotations) *journal {
+	j := &journal{rotations: r}
 	j.mu.errors, j.mu.examples, j.mu.received = map[clientError]int{}, map[clientError]string{}, map[string]map[int]int{}
 	return j
 }
@@ -95,7 +96,8 @@ func (j *journal) add(driver string, e event) {
 			text = said
 		}
 		// Only chance decides on which side a login overlaps a rotation, so the sides cannot be compared in this.
-		if strings.HasPrefix(text, "password authentication failed") && j.rotation.recent() {
+		role, _, _ := strings.Cut(e.Client, "-")
+		if strings.HasPrefix(text, "password authentication failed") && j.rotations.overlaps(role, time.UnixMilli(e.Login)) {
 			return
 		}
 		kind := clientError{driver, e.Op, e.State, varying.ReplaceAllString(text, "#")}
@@ -119,7 +121,7 @@ func TestSoak(t *testing.T) {
 	})
 	w := &world{t: t, cluster: c, proxy: p, random: rand.New(rand.NewPCG(*seed, 0)), passwords: t.TempDir()}
 	w.execute(schema)
-	sides := map[string]*journal{"direct": newJournal(&w.rotation), "proxy": newJournal(&w.rotation)}
+	sides := map[string]*journal{"direct": newJournal(&w.rotations), "proxy": newJournal(&w.rotations)}
 	var programs []*program
 	for _, side := range slices.Sorted(maps.Keys(sides)) {
 		for _, driver := range drivers {
