@@ -23,8 +23,10 @@ type backendView struct {
 }
 
 // maxProbeAge returns the age at which a probe result is outdated, because the member's next probe should
-// have finished by then.
-func (in *Input) maxProbeAge() time.Duration { return in.Interval + 2*in.Timeout + time.Second/2 }
+// have finished and been reported by then.
+func (in *Input) maxProbeAge() time.Duration {
+	return in.Interval + in.Timeout + max(in.Timeout+time.Second/2, cluster.ReportInterval(in.Lease)+time.Second/4)
+}
 
 // present reports whether a member's last report is recent enough to consider the member reachable.
 func (in *Input) present(member string) bool { return in.Now.Before(in.goneAt(member)) }

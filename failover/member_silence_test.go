@@ -31,6 +31,26 @@ func TestSilenceIsMeasuredInLeases(t *testing.T) {
 	}
 }
 
+// TestProbeCountsUntilTheNextReport checks that a healthy member's probe does not expire between two reports,
+// even if the next probe took all its time and just missed a report.
+func TestProbeCountsUntilTheNextReport(t *testing.T) {
+	state := newState(t, "h1")
+	b := &state.Backends[0]
+	for _, lease := range []time.Duration{200 * time.Millisecond, time.Second, 4 * time.Second, time.Minute} {
+		for _, timeout := range []time.Duration{100 * time.Millisecond, time.Second} {
+			report := cluster.Reported{At: testStart.Add(-cluster.ReportInterval(lease))}
+			report.Probes = []cluster.ProbeResult{{Backend: b.Name, Address: b.Address, Age: time.Second + timeout}}
+			p := pass{in: Input{
+				Now: testStart, State: &state, Lease: lease, Interval: time.Second, Timeout: timeout,
+				Voters: []string{"m1"}, Reports: map[string]cluster.Reported{"m1": report},
+			}}
+			if got := len(p.memberProbes(b)); got != 1 {
+				t.Errorf("lease %v, health.timeout %v: got %d probes, want 1", lease, timeout, got)
+			}
+		}
+	}
+}
+
 // TestLooksAgainWhenAMemberIsSilent checks that the leader of a healthy cluster decides again exactly when
 // the first member would count as unreachable.
 func TestLooksAgainWhenAMemberIsSilent(t *testing.T) {

@@ -53,9 +53,8 @@ type leaseResponse struct {
 	Primary *primaryProbe `json:"primary,omitempty"`
 }
 
-// requestLeases requests a lease from the leader four times per lease period, and at least once per
-// cluster.MaxReportInterval, until ctx ends. It sends a request at once after Nudge, and retries quickly after
-// a failure, unless there is no leader.
+// requestLeases requests a lease from the leader every cluster.ReportInterval, until ctx ends. It sends a
+// request at once after Nudge, and retries quickly after a failure, unless there is no leader.
 func (w *Watchdog) requestLeases(ctx context.Context) {
 	t := time.NewTimer(0)
 	defer t.Stop()
@@ -64,8 +63,7 @@ func (w *Watchdog) requestLeases(ctx context.Context) {
 		asked := w.suspendClock.Now()
 		err := w.requestLease(ctx, nudge, asked)
 		// The leader may grant shorter leases than this member would.
-		length := min(w.cfg.Lease, cmp.Or(time.Duration(w.leaderLease.Load()), w.cfg.Lease))
-		interval := min(length/4, cluster.MaxReportInterval)
+		interval := cluster.ReportInterval(min(w.cfg.Lease, cmp.Or(time.Duration(w.leaderLease.Load()), w.cfg.Lease)))
 		next := interval
 		if err == nil {
 			nudge = false

@@ -58,8 +58,8 @@ func TestFollowerThatIsCutOffLosesItsLease(t *testing.T) {
 	})
 }
 
-// TestReportsStayFresh checks that the leader's reports of healthy members never count as outdated, which
-// would be recorded as an outage.
+// TestReportsStayFresh checks that the leader's reports of healthy members stay recent under any lease. An
+// outdated one would be recorded as an outage.
 func TestReportsStayFresh(t *testing.T) {
 	for _, length := range []time.Duration{Default().Lease, 13 * time.Second, maxLease} {
 		t.Run(length.String(), func(t *testing.T) {
@@ -70,7 +70,7 @@ func TestReportsStayFresh(t *testing.T) {
 				for range 200 {
 					time.Sleep(100 * time.Millisecond)
 					for name := range g.members {
-						if r := leader.Reports()[name]; r.Stale(time.Now()) {
+						if r := leader.Reports()[name]; time.Since(r.At) > cluster.MaxReportInterval {
 							t.Fatalf("the report of %s is %v old, want at most %v", name, time.Since(r.At), cluster.MaxReportInterval)
 						}
 					}

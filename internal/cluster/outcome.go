@@ -101,12 +101,15 @@ const (
 	// settleTime is how long a member must have been able to write again after a failure before its success
 	// counts against another member that still fails.
 	settleTime = 2 * time.Second
-	// MaxReportInterval is the longest time between two reports of a member, however long the lease is. The
-	// readers of reports rely on it when they judge a report's age.
+	// MaxReportInterval is the longest time between two reports of a member while the leader responds, however
+	// long the lease is. The readers of reports rely on it when they judge a report's age.
 	MaxReportInterval = time.Second
 	// staleReport is the age at which a report is considered outdated.
 	staleReport = 3 * MaxReportInterval
 )
+
+// ReportInterval returns the time between two lease requests of a member, each of which carries its report.
+func ReportInterval(lease time.Duration) time.Duration { return min(lease/4, MaxReportInterval) }
 
 // Stale reports whether the report is outdated.
 func (r Reported) Stale(now time.Time) bool { return now.Sub(r.At) >= staleReport }
