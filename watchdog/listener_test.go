@@ -3,9 +3,11 @@ package watchdog
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"log/slog"
 	"net"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -87,4 +89,36 @@ func TestListenerKnowsMembers(t *testing.T) {
 			t.Errorf("strangers counted: %v, %v; want 1", got, err)
 		}
 	})
+}
+
+// TestPortIsBusyAfterARestart checks that a member outlasts its own closed socket, but reports a port that stays in use.
+func TestPortIsBusyAfterARestart(t *testing.T) {
+	for _, busy := range []time.Duration{reopenWait / 2, 2 * reopenWait} {
+		t.Run(busy.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := newGroup(t, "h1", "h2", "h3")
+				m := g.members["h3"]
+				var freeAt time.Time
+				m.before = func(w *Watchdog) {
+					listen := w.listenPort
+					w.listenPort = func(ctx context.Context, network, address string) (net.Listener, error) {
+						if time.Now().Before(freeAt) {
+							return nil, &net.OpError{Op: "listen", Net: network, Err: syscall.EADDRINUSE}
+						}
+						return listen(ctx, network, address)
+					}
+				}
+				g.lease()
+				if err := m.restartRaft(t.Context(), func(*node) error { freeAt = time.Now().Add(busy); return nil }); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(busy + g.cfg.Lease)
+				if busy < reopenWait {
+					m.leases("a")
+				} else if err := m.ends(); !errors.Is(err, syscall.EADDRINUSE) {
+					t.Errorf("the member ended with %v, want %v", err, syscall.EADDRINUSE)
+				}
+			})
+		})
+	}
 }

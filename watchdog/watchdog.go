@@ -9,6 +9,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -272,7 +273,7 @@ func (w *Watchdog) listen(ctx context.Context, wg *sync.WaitGroup) (*listener, e
 	if w.cfg.standalone() {
 		return nil, nil
 	}
-	port, err := w.listenPort(ctx, "tcp", listenAddress(w.cfg.Listen))
+	port, err := w.openPort(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("open watchdog.listen: %w", err)
 	}
@@ -284,6 +285,21 @@ func (w *Watchdog) listen(ctx context.Context, wg *sync.WaitGroup) (*listener, e
 		}
 	})
 	return in, nil
+}
+
+// reopenWait is how long a restart of Raft waits for the members' port to become free.
+const reopenWait = 2 * time.Second
+
+// openPort opens the members' port. After a restart of Raft, the socket that was just closed can exist for another
+// moment, for example in a child process that has not yet executed its program.
+func (w *Watchdog) openPort(ctx context.Context) (net.Listener, error) {
+	restarted := w.node.Load() != nil
+	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
+		port, err := w.listenPort(ctx, "tcp", listenAddress(w.cfg.Listen))
+		if !restarted || !errors.Is(err, syscall.EADDRINUSE) || time.Since(began) >= reopenWait {
+			return port, err
+		}
+	}
 }
 
 // listenAddress converts a configured address such as "*:9000" to the form that package net expects.
