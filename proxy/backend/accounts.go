@@ -193,9 +193,9 @@ func (a *accountQueries) resolve(q *accountQuery) {
 	q.found = make([]*auth.Access, len(q.names))
 	state := a.monitor.connector.deps.State()
 	servers, limit := usable(state), a.monitor.connector.Patience
-	// Without another server or a cached result, a timeout fails the login. It also aborts the monitor's own login,
-	// so a server that needs longer than Patience for that would never be asked.
-	if len(servers) == 1 && !a.fillFromCache(q) {
+	// Without another server or a usable cached result, a timeout fails the login. It also aborts the monitor's own
+	// login, so a server that needs longer than Patience for that would never be asked.
+	if len(servers) == 1 && (!a.fillFromCache(q) || a.monitor.heldLogins.Load() > 0) {
 		limit = max(limit, authQueryTimeout)
 	}
 	for _, b := range servers {

@@ -3,6 +3,7 @@ package backend
 import (
 	"context"
 	"net"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -82,4 +83,40 @@ func TestHoldLoginForSilentServer(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestHoldLoginForSlowServer checks that a login whose cached result is too old lets the lookup reach a server that
+// needs longer than Patience to accept a connection.
+func TestHoldLoginForSlowServer(t *testing.T) {
+	name := auth.AccountName{User: "app", Database: "app"}
+	state := &cluster.State{
+		Primary: "h1", Disk: &diskowner.Disk{Hosts: []string{"h1", "h2"}},
+		Backends: []cluster.Backend{{Name: "h1", Address: "127.0.0.1:1", Status: cluster.StatusUp, Role: cluster.RolePrimary}},
+	}
+	connector := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
+	connector.deps.State = func() *cluster.State { return state }
+	connector.accounts.mu.last[name] = new(auth.Access)
+	var reached atomic.Bool
+	connector.deps.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
+		select {
+		case <-time.After(2 * connector.Patience):
+			reached.Store(true)
+			return nil, net.ErrClosed
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	synctest.Test(t, func(t *testing.T) {
+		lookUp := func() *auth.Access { return connector.Access(t.Context(), name) }
+		connector.HoldLogin(t.Context(), name.User, 20*time.Second, time.Minute, lookUp)
+		connector.accounts.work.Wait()
+		if !reached.Load() {
+			t.Error("every lookup gave up before the server responded, want one that waits")
+		}
+		time.Sleep(time.Minute)
+		began := time.Now()
+		if lookUp(); time.Since(began) != connector.Patience {
+			t.Errorf("a later lookup waited for %v, want %v", time.Since(began), connector.Patience)
+		}
+	})
 }

@@ -50,6 +50,7 @@ type monitor struct {
 	noTermSince atomic.Pointer[time.Time]
 	// primaryUnanswered is true if the last lookup of accounts on the primary was unanswered.
 	primaryUnanswered atomic.Bool
+	heldLogins        atomic.Int64 // number of logins that HoldLogin is holding because no cached result will do
 
 	mu struct {
 		sync.Mutex
