@@ -21,9 +21,9 @@ import (
 // connection of the monitor role. The state must be queried because pg_authid, pg_database and
 // pg_db_role_setting are shared catalogs, whose changes fire no event trigger.
 //
-// The method get returns the result of a query that was sent after get was called. Calls that arrive while a
-// query is running share the next query. The method recent returns a cached result. accountQueries is safe
-// for concurrent use.
+// While the primary responds in time, the method get returns the result of a query that was sent after get was
+// called. Calls that arrive while a query is running share the next query. The method recent returns a cached
+// result. accountQueries is safe for concurrent use.
 type accountQueries struct {
 	monitor *monitor
 	work    sync.WaitGroup // tracks the goroutine that sends the queries
@@ -32,9 +32,11 @@ type accountQueries struct {
 		sync.Mutex
 		waiting         []*accountQuery
 		running, closed bool
+		abort           context.CancelFunc                // aborts the running and waiting queries
 		idleSince       time.Time                         // when running last became false
 		last            map[auth.AccountName]*auth.Access // latest results from the primary; also used while it is unreachable
 		primaryTimedOut time.Time                         // when a query to the primary last timed out
+		overdue         chan struct{}                     // closed while a query has been waiting for the primary for Patience
 		changed         time.Time                         // when a client last ran a command that may have changed a role or database
 	}
 	// The following fields are used only by the goroutine that sends the queries (accountQueries.run),
@@ -83,8 +85,8 @@ func newAccountQueries(m *monitor) *accountQueries {
 // known state or, failing that, a standby's result if that permits the login. It returns nil if the state is
 // unknown or ctx ends first.
 //
-// For a short time after a query to the primary has timed out, get returns a cached result without waiting,
-// although it still queues a new query.
+// While a query to the primary is overdue, and for a short time after one has timed out, get returns a cached
+// result without waiting, although it still queues a new query.
 func (a *accountQueries) get(ctx context.Context, name auth.AccountName) *auth.Access {
 	a.mu.Lock()
 	if a.mu.closed {
@@ -94,18 +96,27 @@ func (a *accountQueries) get(ctx context.Context, name auth.AccountName) *auth.A
 	known, silent := a.mu.last[name], time.Since(a.mu.primaryTimedOut) < a.monitor.connector.Patience
 	q, i := a.enqueue(name)
 	if !a.mu.running {
-		a.mu.running = true
-		a.work.Go(a.run)
+		queries, abort := context.WithCancel(context.Background())
+		a.mu.running, a.mu.abort, a.mu.overdue = true, abort, make(chan struct{})
+		a.work.Go(func() { a.run(queries) })
 	}
+	overdue := a.mu.overdue
 	a.mu.Unlock()
 	if silent && known != nil {
 		return known
 	}
-	select {
-	case <-q.done:
-		return q.found[i]
-	case <-ctx.Done():
-		return nil
+	for {
+		select {
+		case <-q.done:
+			return q.found[i]
+		case <-overdue:
+			if known = a.cached(name); known != nil {
+				return known
+			}
+			overdue = nil
+		case <-ctx.Done():
+			return nil
+		}
 	}
 }
 
@@ -148,6 +159,11 @@ func (a *accountQueries) cached(name auth.AccountName) *auth.Access {
 // enqueue adds name to a query that has not been sent yet, and returns that query and the index of name in
 // it. The caller must hold a.mu.
 func (a *accountQueries) enqueue(name auth.AccountName) (q *accountQuery, i int) {
+	for _, q := range a.mu.waiting {
+		if i, there := q.index[name]; there {
+			return q, i
+		}
+	}
 	// A non-ASCII name gets its own query, because the whole query fails if the name is invalid in the
 	// server's encoding.
 	if n := len(a.mu.waiting); n > 0 && isASCII(name.User) && isASCII(name.Database) {
@@ -157,11 +173,8 @@ func (a *accountQueries) enqueue(name auth.AccountName) (q *accountQuery, i int)
 		q = &accountQuery{index: make(map[auth.AccountName]int), done: make(chan struct{})}
 		a.mu.waiting = append(a.mu.waiting, q)
 	}
-	i, there := q.index[name]
-	if !there {
-		i = len(q.names)
-		q.names, q.index[name] = append(q.names, name), i
-	}
+	i = len(q.names)
+	q.names, q.index[name] = append(q.names, name), i
 	return q, i
 }
 
@@ -170,7 +183,7 @@ func isASCII(s string) bool {
 }
 
 // run executes the pending queries in order and returns when none is left.
-func (a *accountQueries) run() {
+func (a *accountQueries) run(ctx context.Context) {
 	for {
 		a.mu.Lock()
 		if len(a.mu.waiting) == 0 {
@@ -181,7 +194,7 @@ func (a *accountQueries) run() {
 		q := a.mu.waiting[0]
 		a.mu.waiting = a.mu.waiting[1:]
 		a.mu.Unlock()
-		a.resolve(q)
+		a.resolve(ctx, q)
 		close(q.done)
 	}
 }
@@ -189,36 +202,57 @@ func (a *accountQueries) run() {
 // resolve looks up the roles and databases of q on the primary and stores them in q.found. If there is no
 // primary or the query fails, it uses cached results, and queries a standby for the rest. A standby may lag,
 // so its results are used only if they permit the login.
-func (a *accountQueries) resolve(q *accountQuery) {
+func (a *accountQueries) resolve(ctx context.Context, q *accountQuery) {
 	q.found = make([]*auth.Access, len(q.names))
 	state := a.monitor.connector.deps.State()
 	servers, limit := usable(state), a.monitor.connector.Patience
-	// Without another server or a usable cached result, a timeout fails the login. It also aborts the monitor's own
-	// login, so a server that needs longer than Patience for that would never be asked.
-	if len(servers) == 1 && (!a.fillFromCache(q) || a.monitor.heldLogins.Load() > 0) {
+	// A timeout aborts the monitor's own login, so a server that needs longer than Patience for that would never be
+	// asked. The only server therefore gets more time; callers with a cached result do not wait that long.
+	if len(servers) == 1 {
 		limit = max(limit, authQueryTimeout)
 	}
 	for _, b := range servers {
 		primary, asked := b.Name == state.Primary, time.Now()
-		if !primary && a.fillFromCache(q) {
+		query := a.queryServer
+		if primary {
+			query = a.queryPrimary
+		} else if a.fillFromCache(q) {
 			return
 		}
-		found, err := a.queryServer(b, q.names, limit)
-		if primary {
-			a.monitor.primaryUnanswered.Store(unanswered(err))
-		}
+		found, err := query(ctx, b, q.names, limit)
 		if err == nil {
 			a.deliver(q, found, primary, asked)
 			return
 		}
 		a.monitor.connector.deps.Log.Debug("could not look up roles", "backend", b.Name, "error", err)
-		if primary && time.Since(asked) >= a.monitor.connector.Patience {
-			a.mu.Lock()
-			a.mu.primaryTimedOut = time.Now()
-			a.mu.Unlock()
-		}
 	}
 	a.fillFromCache(q)
+}
+
+// queryPrimary is queryServer for the primary. After Patience, it releases the callers of get that have a cached
+// result, including those that wait for a later query.
+func (a *accountQueries) queryPrimary(ctx context.Context, b cluster.Backend, names []auth.AccountName, limit time.Duration) ([]*auth.Access, error) {
+	a.mu.Lock()
+	overdue := a.mu.overdue
+	a.mu.Unlock()
+	asked, patience := time.Now(), a.monitor.connector.Patience
+	timer := time.AfterFunc(patience, func() {
+		a.monitor.primaryUnanswered.Store(true)
+		close(overdue)
+	})
+	found, err := a.queryServer(ctx, b, names, limit)
+	if !timer.Stop() {
+		<-overdue // the timer's function has finished
+		overdue = make(chan struct{})
+	}
+	a.monitor.primaryUnanswered.Store(unanswered(err))
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.mu.overdue = overdue
+	if err != nil && time.Since(asked) >= patience {
+		a.mu.primaryTimedOut = time.Now()
+	}
+	return found, err
 }
 
 // deliver stores a server's results in q. Results from the primary are also cached. Results from a standby
@@ -255,8 +289,8 @@ func (a *accountQueries) fillFromCache(q *accountQuery) (all bool) {
 
 // queryServer looks up names on b, waiting at most limit. It uses the persistent connection, and
 // reconnects if that is broken or its role or database has been renamed.
-func (a *accountQueries) queryServer(b cluster.Backend, names []auth.AccountName, limit time.Duration) ([]*auth.Access, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
+func (a *accountQueries) queryServer(ctx context.Context, b cluster.Backend, names []auth.AccountName, limit time.Duration) ([]*auth.Access, error) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	t, err := a.monitor.term(b)
 	if err != nil {
@@ -493,10 +527,13 @@ func (a *accountQueries) closeUnused(d time.Duration) {
 	}
 }
 
-// close waits for the running query and closes the connection. Later lookups return nil.
+// close aborts the queries and closes the connection. Later lookups return nil.
 func (a *accountQueries) close() {
 	a.mu.Lock()
 	a.mu.closed = true
+	if a.mu.running {
+		a.mu.abort()
+	}
 	a.mu.Unlock()
 	a.work.Wait()
 	a.closeUnused(0)

@@ -3,12 +3,14 @@ package backend
 import (
 	"context"
 	"net"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
@@ -75,7 +77,7 @@ func TestSilentPrimaryKeepsOneLoginWaiting(t *testing.T) {
 	})
 }
 
-// TestLookupWaitsForOnlyServer checks that a lookup gives up after Patience only if a standby or a cached result
+// TestLookupWaitsForOnlyServer checks that a caller gives up after Patience only if a standby or a cached result
 // could be used instead.
 func TestLookupWaitsForOnlyServer(t *testing.T) {
 	name := auth.AccountName{User: "u", Database: "d"}
@@ -108,8 +110,88 @@ func TestLookupWaitsForOnlyServer(t *testing.T) {
 			if got := time.Since(began); got != c.want {
 				t.Errorf("%s: the lookup waited for %v, want %v", c.name, got, c.want)
 			}
+			connector.accounts.work.Wait()
 		})
 	}
+}
+
+// withSilentOwner returns a Connector whose only server is on DRBD and never accepts a connection.
+func withSilentOwner(t *testing.T) *Connector {
+	t.Helper()
+	state := &cluster.State{
+		Primary: "h1", Disk: &diskowner.Disk{Hosts: []string{"h1", "h2"}},
+		Backends: []cluster.Backend{{Name: "h1", Address: "127.0.0.1:1", Status: cluster.StatusUp, Role: cluster.RolePrimary}},
+	}
+	c := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
+	c.deps.State = func() *cluster.State { return state }
+	c.deps.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return c
+}
+
+// holdLogin holds a login for up to 20 s.
+func holdLogin(ctx context.Context, c *Connector, name auth.AccountName) {
+	c.HoldLogin(ctx, name.User, 20*time.Second, time.Minute, func() *auth.Access { return c.Access(ctx, name) })
+}
+
+// TestCachedLookupBehindAnother checks that a lookup with a cached result, such as that of a console user, does not
+// wait while another login gives a silent server more time.
+func TestCachedLookupBehindAnother(t *testing.T) {
+	console, other := auth.AccountName{User: "admin", Database: "pgproxy"}, auth.AccountName{User: "app", Database: "app"}
+	for kind, result := range map[string]*auth.Access{"an outdated result": {}, "no result": nil} {
+		for arrival := 100 * time.Millisecond; arrival < 12*time.Second; arrival += 700 * time.Millisecond {
+			c, cached := withSilentOwner(t), new(auth.Access)
+			c.accounts.mu.last[console], c.accounts.mu.last[other] = cached, result
+			synctest.Test(t, func(t *testing.T) {
+				var held sync.WaitGroup
+				held.Go(func() { holdLogin(t.Context(), c, other) })
+				time.Sleep(arrival)
+				began := time.Now()
+				got := c.Access(t.Context(), console)
+				if waited := time.Since(began); got != cached || waited > c.Patience {
+					t.Errorf("%v after a login with %s, the lookup returned %p after %v, want %p within %v",
+						arrival, kind, got, waited, cached, c.Patience)
+				}
+				held.Wait()
+				c.accounts.close()
+			})
+		}
+	}
+}
+
+// TestLookupsLeftBehind checks that a held login leaves at most one query waiting, even if its name cannot share a
+// query with other names, and that a shutdown waits for no query.
+func TestLookupsLeftBehind(t *testing.T) {
+	c, name := withSilentOwner(t), auth.AccountName{User: "zoë", Database: "app"}
+	c.accounts.mu.last[name] = new(auth.Access)
+	synctest.Test(t, func(t *testing.T) {
+		holdLogin(t.Context(), c, name)
+		c.accounts.mu.Lock()
+		if n := len(c.accounts.mu.waiting); n > 1 {
+			t.Errorf("%d queries are waiting, want at most 1", n)
+		}
+		c.accounts.mu.Unlock()
+		began := time.Now()
+		if c.accounts.close(); time.Since(began) != 0 {
+			t.Errorf("close took %v, want 0s", time.Since(began))
+		}
+	})
+}
+
+// TestLookupAfterCacheIsCleared checks that a caller waits for its query if its cached result is dropped meanwhile.
+func TestLookupAfterCacheIsCleared(t *testing.T) {
+	c, name := withSilentOwner(t), auth.AccountName{User: "app", Database: "app"}
+	c.accounts.mu.last[name] = new(auth.Access)
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		time.AfterFunc(c.Patience/2, c.accounts.forget)
+		if got := c.Access(t.Context(), name); got != nil || time.Since(began) != authQueryTimeout {
+			t.Errorf("the lookup returned %v after %v, want nil after %v", got, time.Since(began), authQueryTimeout)
+		}
+		c.accounts.close()
+	})
 }
 
 // TestRecentAnswers checks that a cached result is reused only if it permits the login and no client has

@@ -126,7 +126,7 @@ func (c *Connector) CloseIdle(unused time.Duration) {
 	c.monitor.closeUnused(unused)
 }
 
-// Close waits for running queries and closes the persistent connections. Later lookups fail.
+// Close ends running queries and closes the persistent connections. Later lookups fail.
 func (c *Connector) Close() {
 	c.accounts.close()
 	c.monitor.close()

@@ -14,7 +14,7 @@ import (
 // primary. A login does not wait if it can use a cached result that is younger than cache.
 func (c *Connector) HoldLogin(ctx context.Context, user string, limit, cache time.Duration, lookUp func() *auth.Access) *auth.Access {
 	var awaited time.Time // when a server was last known to be on its way
-	for began, held := time.Now(), false; ; held = true {
+	for began := time.Now(); ; {
 		access := c.AwaitAccess(ctx, lookUp)
 		if access != nil && (!access.Asked.Before(began) || c.Users().Decides(user) || access.Fresh != nil && time.Since(access.Asked) < cache) {
 			return access
@@ -25,10 +25,6 @@ func (c *Connector) HoldLogin(ctx context.Context, user string, limit, cache tim
 		// The lease on a new primary arrives after the state that names it, and its first lookups can time out.
 		if time.Since(awaited) >= authQueryTimeout || time.Since(began) >= limit {
 			return access
-		}
-		if !held {
-			c.monitor.heldLogins.Add(1)
-			defer c.monitor.heldLogins.Add(-1)
 		}
 		select {
 		case <-time.After(fullServerPause):

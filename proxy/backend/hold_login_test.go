@@ -81,6 +81,7 @@ func TestHoldLoginForSilentServer(t *testing.T) {
 			if got, want := time.Since(began), disk != nil; (got >= limit) != want {
 				t.Errorf("with the disk %v, the login waited for %v; want the whole %v: %t", disk, got, limit, want)
 			}
+			connector.accounts.work.Wait()
 		})
 	}
 }
@@ -118,5 +119,6 @@ func TestHoldLoginForSlowServer(t *testing.T) {
 		if lookUp(); time.Since(began) != connector.Patience {
 			t.Errorf("a later lookup waited for %v, want %v", time.Since(began), connector.Patience)
 		}
+		connector.accounts.work.Wait()
 	})
 }

@@ -48,9 +48,8 @@ type monitor struct {
 	major   atomic.Int64 // major version of the server at the last login
 	// noTermSince is when Deps.Term first failed after it had last returned a term. Otherwise it is nil.
 	noTermSince atomic.Pointer[time.Time]
-	// primaryUnanswered is true if the last lookup of accounts on the primary was unanswered.
+	// primaryUnanswered is true if the last lookup of accounts on the primary was unanswered, or is overdue.
 	primaryUnanswered atomic.Bool
-	heldLogins        atomic.Int64 // number of logins that HoldLogin is holding because no cached result will do
 
 	mu struct {
 		sync.Mutex
