@@ -83,7 +83,7 @@ func testOverdue(t *testing.T, c *pgtest.Cluster) {
 	silent.query("/* pgproxy: primary */ " + endless)
 	silent.expect(pgwire.DataRow)
 	working.query("/* pgproxy: primary */ " + sleeping)
-	b, _ := pipeline(200_000) // The responses to the first batch overfill the socket buffers.
+	b, _ := pipeline(1_000_000) // The first batch returns 100 MB. Linux lets a receive buffer grow to 32 MB.
 	written := make(chan error, 1)
 	go func() {
 		var err error

@@ -165,7 +165,7 @@ func testPipeline(t *testing.T, r *rig) {
 func testNotReading(t *testing.T, r *rig) {
 	w := r.wire(t)
 	// The outstanding responses to a pipeline could fit into the socket buffers. This response does not.
-	const blocking = "/* pgproxy: primary */ SELECT repeat('x', 30000000)"
+	const blocking = "/* pgproxy: primary */ SELECT repeat('x', 100000000)"
 	w.query(blocking)
 	b, statements := pipeline(8_000)
 	const times = 4 // enough to overfill the socket buffers
