@@ -274,7 +274,7 @@ func (s *clientSession) acquireStandby(ctx context.Context, backend string) (*po
 	}
 	// In a bounded session pool, room appears only when a client disconnects. That client may itself be waiting for
 	// this session's connection to the primary, so read from the primary instead of waiting.
-	if r := s.cluster.Routing.Load(); s.client.inBoundedSession() && r != nil && r.Primary == upstream.PrimaryOpen {
+	if s.client.inBoundedSession() && s.cluster.Availability() == upstream.PrimaryOpen {
 		return s.cluster.Pools.AcquireUnlessFull(ctx, *b, s.client.request())
 	}
 	return s.cluster.Pools.Acquire(ctx, *b, s.client.request())

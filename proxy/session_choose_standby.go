@@ -19,8 +19,8 @@ func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
 	if !e.ReadsAllWrites() {
 		return name
 	}
-	if r := e.cluster.Routing.Load(); r == nil || r.Primary == upstream.PrimaryAbsent ||
-		r.Primary == upstream.PrimaryOpen && !e.session.mu.draining && e.cluster.LateStandbys.Has(name, e.time()) {
+	if primary := e.cluster.Availability(); primary == upstream.PrimaryAbsent ||
+		primary == upstream.PrimaryOpen && e.cluster.LateStandbys.Has(name, e.time()) {
 		name = ""
 	}
 	e.awaitedStandby = name
@@ -40,10 +40,7 @@ func (e *sessionEnv) preferred(attached string, hint lb.Target) string {
 		return ""
 	case r == nil || cfg.Mode == lb.ModeOff || cfg.Consistency == lb.ConsistencyPrimary:
 		return ""
-	// Prefer a standby if the primary is unavailable or a standby was asked for. The session's own draining
-	// flag is checked too, because a session may learn of a pause before the shared routing is updated.
-	case r.Primary != upstream.PrimaryOpen, e.session.mu.draining,
-		hint == lb.ToStandby, e.redirectTarget == "standby":
+	case e.cluster.Availability() != upstream.PrimaryOpen, hint == lb.ToStandby, e.redirectTarget == "standby":
 		return e.keepOrPickStandby(r, attached)
 	case e.redirectTarget == "primary":
 		return ""

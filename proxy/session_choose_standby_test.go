@@ -31,7 +31,7 @@ func TestRoutingChangesWhileASessionAttaches(t *testing.T) {
 	done := make(chan struct{})
 	only := func(name string) *upstream.Routing {
 		to := []lb.Candidate{{Name: name, Weight: 1}}
-		return &upstream.Routing{Standbys: to, All: to, StandbyWeight: 1, Primary: upstream.PrimaryOpen}
+		return &upstream.Routing{Standbys: to, All: to, StandbyWeight: 1}
 	}
 	flipping.Go(func() {
 		for r := []*upstream.Routing{only("h2"), only("h3")}; ; slices.Reverse(r) {

@@ -190,7 +190,8 @@ func (e *sessionEnv) Synchronous() bool { return e.cluster.State().Guarantee != 
 func (e *sessionEnv) ClockOff(standby string) bool {
 	r := e.cluster.Routing.Load()
 	off := func(c lb.Candidate) bool { return c.Name == standby && c.ClockOff }
-	return r != nil && r.Primary == upstream.PrimaryOpen && (slices.ContainsFunc(r.Standbys, off) || slices.ContainsFunc(r.FarStandbys, off))
+	return r != nil && e.cluster.Availability() == upstream.PrimaryOpen &&
+		(slices.ContainsFunc(r.Standbys, off) || slices.ContainsFunc(r.FarStandbys, off))
 }
 
 // CloseIdle closes the idle connections to the server in slot and all connections that listen for DDL. It is
@@ -240,7 +241,7 @@ func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 	if e.ReadsAllWrites() {
 		return e.lastPossibleWrite(tables)
 	}
-	if r := e.cluster.Routing.Load(); r == nil || r.Primary == upstream.PrimaryAbsent || !e.ReadsOwnWrites() {
+	if e.cluster.Availability() == upstream.PrimaryAbsent || !e.ReadsOwnWrites() {
 		return 0
 	}
 	round = e.database.LastWriteTo(tables)
@@ -254,7 +255,7 @@ func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 // it returns the next round. While this member has no primary, another one may be accepting writes that cannot
 // be sampled, so no standby qualifies.
 func (e *sessionEnv) lastPossibleWrite(tables lb.Tables) (round uint64) {
-	if r := e.cluster.Routing.Load(); r == nil || r.Primary == upstream.PrimaryAbsent {
+	if e.cluster.Availability() == upstream.PrimaryAbsent {
 		return session.InFlight
 	}
 	e.cluster.Sampler.Hurry()

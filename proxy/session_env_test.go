@@ -3,6 +3,7 @@ package proxy
 import (
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
@@ -15,7 +16,7 @@ import (
 func TestSessionsKeepTheirStandby(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2", "h:3")), Deps{})
 	standbys := []lb.Candidate{{Name: "h2", Weight: 1}, {Name: "h3", Weight: 3}}
-	s.cluster.Routing.Store(&upstream.Routing{Standbys: standbys, All: standbys, StandbyWeight: 4, Primary: upstream.PrimaryOpen})
+	s.cluster.Routing.Store(&upstream.Routing{Standbys: standbys, All: standbys, StandbyWeight: 4})
 	now := monotonic.Now()
 	got := make(map[string]int)
 	for range 64 {
@@ -38,9 +39,11 @@ func TestSessionsKeepTheirStandby(t *testing.T) {
 // TestAnotherStandbyWhereOneRefuses checks that a session that cannot connect to one standby gets another,
 // unless the operator has excluded that one from reads.
 func TestAnotherStandbyWhereOneRefuses(t *testing.T) {
-	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2", "h:3", "h:4")), Deps{})
+	state := testState("h:1", "h:2", "h:3", "h:4")
+	state.Paused = &cluster.Pause{}
+	s := newTest(t, testConfig(t), newFakeCluster(state), Deps{})
 	standbys := []lb.Candidate{{Name: "h4"}, {Name: "h2", Weight: 1}, {Name: "h3", Weight: 1}}
-	s.cluster.Routing.Store(&upstream.Routing{Standbys: standbys, All: standbys, StandbyWeight: 2, Primary: upstream.PrimaryBlocked})
+	s.cluster.Routing.Store(&upstream.Routing{Standbys: standbys, All: standbys, StandbyWeight: 2})
 	env := newSessionEnv(s.newSession(t.Context(), testClient("u")))
 	env.setTime(monotonic.Now())
 	env.avoid("h2")

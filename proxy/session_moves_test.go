@@ -13,10 +13,10 @@ import (
 // the number of sessions, and that the reads follow the weights all the same, also after the standby was away.
 func TestManySessionsRarelyMove(t *testing.T) {
 	primary, standby := lb.Candidate{Name: "h1", Weight: 1, Primary: true}, lb.Candidate{Name: "h2", Weight: 2}
-	alone := &upstream.Routing{All: []lb.Candidate{primary}, PrimaryWeight: 1, Primary: upstream.PrimaryOpen}
+	alone := &upstream.Routing{All: []lb.Candidate{primary}, PrimaryWeight: 1}
 	both := &upstream.Routing{
 		All: []lb.Candidate{primary, standby}, Standbys: []lb.Candidate{standby},
-		PrimaryWeight: 1, StandbyWeight: 2, Primary: upstream.PrimaryOpen,
+		PrimaryWeight: 1, StandbyWeight: 2,
 	}
 	for _, sessions := range []int{1, 10, 64, 3000} {
 		s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2")), Deps{})

@@ -99,7 +99,7 @@ func (s *clientSession) statementPhase() statementPhase {
 	case s.cluster.State().PrimaryBlock() == cluster.BlockStatements:
 		return phasePause
 	}
-	if r := s.cluster.Routing.Load(); r == nil || r.Primary != upstream.PrimaryOpen || want.Conn.Slot == session.None {
+	if s.cluster.Availability() != upstream.PrimaryOpen || want.Conn.Slot == session.None {
 		return phasePrimary
 	}
 	return phasePool

@@ -97,7 +97,7 @@ func TestSlowStatementsAreLogged(t *testing.T) {
 
 	l.lease(0)
 	await.Until(t, "the proxy notices the lost lease", func(context.Context) error {
-		if l.cluster.Routing.Load().Primary == upstream.PrimaryOpen {
+		if l.cluster.Availability() == upstream.PrimaryOpen {
 			return errors.New("the primary is open, want it closed")
 		}
 		return nil

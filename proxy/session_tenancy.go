@@ -20,7 +20,7 @@ func (e *sessionEnv) SettingsRead(sql []byte) ([]lb.SettingRead, bool) {
 
 // SchemaRound implements session.Tenancy.
 func (e *sessionEnv) SchemaRound() uint64 {
-	if r := e.cluster.Routing.Load(); r == nil || r.Primary == upstream.PrimaryAbsent {
+	if e.cluster.Availability() == upstream.PrimaryAbsent {
 		return 0 // no position can be sampled, and the standbys must keep serving reads
 	}
 	return e.database.SchemaRound()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 )
 
@@ -37,8 +38,9 @@ func TestRoutingFollows(t *testing.T) {
 		check := func(when string, standbys int, primary bool) {
 			t.Helper()
 			synctest.Wait()
-			if r := u.cluster.Routing.Load(); len(r.Standbys) != standbys || (r.Primary == upstream.PrimaryOpen) != primary {
-				t.Errorf("%s: %d standbys, primary %v; want %d, %v", when, len(r.Standbys), r.Primary == upstream.PrimaryOpen, standbys, primary)
+			r, open := u.cluster.Routing.Load(), u.cluster.Availability() == upstream.PrimaryOpen
+			if len(r.Standbys) != standbys || open != primary {
+				t.Errorf("%s: %d standbys, primary %v; want %d, %v", when, len(r.Standbys), open, standbys, primary)
 			}
 		}
 		check("at the start", 0, true)
@@ -58,4 +60,52 @@ func TestRoutingFollows(t *testing.T) {
 		stop()
 		<-ended
 	})
+}
+
+// fixedView is a cluster state and a lease that signal no changes.
+type fixedView struct {
+	state *cluster.State
+	lease time.Duration
+}
+
+func (v *fixedView) State() *cluster.State     { return v.state }
+func (v *fixedView) Left(string) time.Duration { return v.lease }
+func (*fixedView) Changed() <-chan struct{}    { return nil }
+
+// TestReadsFollowThePrimaryAtOnce changes the cluster state or grants a lease, and routes a read before the routing
+// is updated. The read must not go to a primary that is down or paused, and must see the writes of one that the
+// pools already use.
+func TestReadsFollowThePrimaryAtOnce(t *testing.T) {
+	open, down, paused := testState("h:1", "h:2"), testState("h:1", "h:2"), testState("h:1", "h:2")
+	down.Backends[0].Status = cluster.StatusDown
+	paused.Paused = &cluster.Pause{}
+	for name, c := range map[string]struct {
+		before, after fixedView
+		standby       string // the choice of a session that prefers the primary
+		needsWrites   bool   // a standby must have replayed the last write
+	}{
+		"declared down": {fixedView{&open, time.Hour}, fixedView{&down, time.Hour}, "h2", false},
+		"paused":        {fixedView{&open, time.Hour}, fixedView{&paused, time.Hour}, "h2", true},
+		"declared up":   {fixedView{&down, time.Hour}, fixedView{&open, time.Hour}, "", true},
+		"lease granted": {fixedView{&open, 0}, fixedView{&open, time.Hour}, "", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg, view := testConfig(t), c.before
+			cfg.Balance.Redirects = []lb.Redirect{{To: "primary"}}
+			s := newTest(t, cfg, &view, Deps{Lease: &view, Sampler: noSampler{}})
+			s.cluster.Observations = func() map[string]cluster.Observation {
+				return map[string]cluster.Observation{"h2": {Ready: true, Role: cluster.RoleStandby, Timeline: 1}}
+			}
+			s.cluster.UpdateRouting()
+			view = c.after
+			env := newSessionEnv(s.newSession(t.Context(), testClient("u")))
+			env.NoteWrites([]lb.Tables{{}})
+			if got := env.Choose("", lb.ToAny); got != c.standby {
+				t.Errorf("standby for the read: got %q, want %q", got, c.standby)
+			}
+			if got := env.LastWrite(lb.Tables{}) != 0; got != c.needsWrites {
+				t.Errorf("a standby needs the last write: got %v, want %v", got, c.needsWrites)
+			}
+		})
+	}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // Routing is the immutable view of the cluster that load balancing uses. It is rebuilt when its inputs
-// change, not for each statement.
+// change, not for each statement, so it can lag behind the cluster state and the lease.
 type Routing struct {
 	Standbys         []lb.Candidate // standbys that may receive load-balanced reads
 	ReadOnlyStandbys []lb.Candidate // standbys that may serve read-only sessions
@@ -21,10 +21,11 @@ type Routing struct {
 	StandbyWeight    int
 	PrimaryWeight    int
 	CommitsWait      bool // true if commits wait for synchronous standbys
-	Primary          PrimaryAvailability
 	// Isolation is the default_transaction_isolation of the primary and the standbys, or "" if it is unknown. If they
 	// differ, a level above READ COMMITTED takes precedence.
 	Isolation string
+
+	openIn *cluster.State // the state from which the routing was built if the primary was open then, or else nil
 }
 
 // PrimaryAvailability says whether sessions can use the primary.
@@ -38,13 +39,42 @@ const (
 	PrimaryOpen
 )
 
+// Availability returns whether sessions can use the primary. Unlike Routing, it follows a new cluster state or a
+// granted lease at once, as the pools do. Otherwise a read could wait for a primary that is known to be down, or miss
+// a write that a new primary has already confirmed. A lost lease shows only after UpdateRouting, which is safe because
+// the lease is checked before each write to the primary's socket.
+func (c *Cluster) Availability() PrimaryAvailability {
+	state := c.State()
+	if r := c.Routing.Load(); r != nil && r.openIn == state {
+		return PrimaryOpen // the usual case needs no clock reading
+	}
+	primary, _ := c.availabilityIn(state)
+	return primary
+}
+
+// availabilityIn returns whether sessions can use the primary of state, and the remaining time of the lease on it.
+func (c *Cluster) availabilityIn(state *cluster.State) (PrimaryAvailability, time.Duration) {
+	if state.UpPrimary() == nil {
+		return PrimaryAbsent, 0
+	}
+	switch remaining := c.Lease.Left(state.Primary); {
+	case remaining <= 0:
+		return PrimaryAbsent, 0
+	case state.PrimaryBlocked():
+		return PrimaryBlocked, remaining
+	default:
+		return PrimaryOpen, remaining
+	}
+}
+
 // UpdateRouting recomputes the routing. It returns the remaining time of the lease, or 0 if there is none.
 // The caller must call it again after that time, because the expiry of a lease is not signaled.
 func (c *Cluster) UpdateRouting() time.Duration {
 	state := c.State()
+	primary, remaining := c.availabilityIn(state)
 	r := &Routing{Standbys: lb.UsableStandbys(state, c.Observations(), c.settings.Load().Balance.MaxLag)}
 	r.ReadOnlyStandbys = lb.CurrentStandbys(state, c.Observations(), c.settings.Load().Balance.MaxLag)
-	if c.primaryOpen(state) {
+	if primary == PrimaryOpen {
 		r.Standbys = slices.DeleteFunc(r.Standbys, c.replayWaits)
 	}
 	if free := slices.DeleteFunc(slices.Clone(r.ReadOnlyStandbys), c.replayWaits); lb.TotalWeight(free) > 0 {
@@ -58,18 +88,11 @@ func (c *Cluster) UpdateRouting() time.Duration {
 			r.Isolation = cmp.Or(c.Observations()[s.Name].Isolation, r.Isolation)
 		}
 	}
-	var remaining time.Duration
 	r.CommitsWait = state.Sync.Method != cluster.SyncNone || c.Observations()[state.Primary].SyncNames != ""
-	if b := state.UpPrimary(); b != nil {
-		remaining = max(c.Lease.Left(b.Name), 0)
-		switch {
-		case remaining == 0:
-		case state.PrimaryBlocked():
-			r.Primary = PrimaryBlocked
-		default:
-			r.Primary, r.PrimaryWeight = PrimaryOpen, b.Weight
-			r.All = append(r.All, lb.Candidate{Name: b.Name, Weight: b.Weight, Primary: true})
-		}
+	if primary == PrimaryOpen {
+		b := state.UpPrimary()
+		r.openIn, r.PrimaryWeight = state, b.Weight
+		r.All = append(r.All, lb.Candidate{Name: b.Name, Weight: b.Weight, Primary: true})
 	}
 	r.StandbyWeight = lb.TotalWeight(r.Standbys)
 	if site := state.MemberSite(c.settings.Load().Member); site != "" {
@@ -78,11 +101,6 @@ func (c *Cluster) UpdateRouting() time.Duration {
 	c.Metrics.Configure(state.Backends)
 	c.Routing.Store(r)
 	return remaining
-}
-
-// primaryOpen reports whether the primary accepts new work from this member.
-func (c *Cluster) primaryOpen(state *cluster.State) bool {
-	return state.UpPrimary() != nil && !state.PrimaryBlocked() && c.Lease.Left(state.Primary) > 0
 }
 
 // replayWaits reports whether the standby's WAL replay waits for a lock. A read of that table would wait behind it.
@@ -94,7 +112,7 @@ func (c *Cluster) replayWaits(standby lb.Candidate) bool {
 // lock. reported holds the time of each standby's last such probe.
 func (c *Cluster) reportBlockedStandbys(reported map[string]time.Time) {
 	for name, o := range c.Observations() {
-		if len(o.LockWaiters) > 0 && o.At.After(reported[name]) && c.primaryOpen(c.State()) {
+		if len(o.LockWaiters) > 0 && o.At.After(reported[name]) && c.Availability() == PrimaryOpen {
 			reported[name] = o.At
 			c.ReplayBlocked(name, o)
 		}
