@@ -26,8 +26,9 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 //	operator
 //	    Applies one command per line: promote|detach|attach|recover|accept|adopt|remove NAME, failover off,
 //	    address TEXT [by MEMBER], or sync first|any N LISTED NAME...
-//	decide [synchronous=on|strict|any] [mode=MODE] [after=SECONDS] [barrier-passed] [self=LEADER] [interval=SECONDS] [elected] [pair]
+//	decide [synchronous=on|strict|any] [mode=MODE] [after=SECONDS] [barrier-passed] [self=LEADER] [interval=SECONDS] [elected[=MS]] [pair]
 //	    Calls Decide, prints its commands and applies them. With elected, the leader is new and has no earlier reports.
+//	    It has led for MS milliseconds.
 //	    With pair, only m1 and m2 are voters, and with five, m4 and m5 are too. other-site and standbys=N complete
 //	    synchronous. With configure, the leader adopts the virtual IPs in the reports.
 //
@@ -138,8 +139,12 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 	if d.MaybeScanArgs(t, "after", &after) {
 		s.now = s.now.Add(time.Duration(after) * time.Second)
 	}
-	if d.HasArg("elected") {
-		s.since = s.now
+	if elected, ok := d.Arg("elected"); ok {
+		var led int
+		if len(elected.Vals) > 0 {
+			elected.Scan(t, 0, &led)
+		}
+		s.since, s.now = s.now, s.now.Add(time.Duration(led)*time.Millisecond)
 		s.known.Logs, s.known.Pace, s.known.Runs = nil, Pace{}, nil // only a leader receives the reports that these come from
 	}
 	s.now = s.now.Add(10 * time.Millisecond)

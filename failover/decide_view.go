@@ -32,10 +32,15 @@ func (in *Input) maxProbeAge() time.Duration {
 func (in *Input) present(member string) bool { return in.Now.Before(in.goneAt(member)) }
 
 // goneAt returns the time at which a member counts as unreachable unless it reports again. A new leader waits
-// only briefly for first reports, because every member sends one as soon as it learns of the leader.
+// only briefly for first reports, because every member sends one as soon as it learns of the leader. That does
+// not suit a member at another site, whose new connection to the leader takes several long round trips.
 func (in *Input) goneAt(member string) time.Time {
+	silence := max(goneAfter, in.Lease*7/10)
 	if r, ok := in.Reports[member]; ok {
-		return r.At.Add(max(goneAfter, in.Lease*7/10))
+		return r.At.Add(silence)
+	}
+	if in.State.MemberSite(member) != in.State.MemberSite(in.Self) {
+		return in.Since.Add(silence)
 	}
 	return in.Since.Add(firstReportWait)
 }
@@ -44,7 +49,7 @@ const (
 	// goneAfter is the minimum time without a report after which a member counts as unreachable. With the
 	// default lease of one second, a member has missed two reports by then.
 	goneAfter = 700 * time.Millisecond
-	// firstReportWait is how long a new leader waits for a member's first report.
+	// firstReportWait is how long a new leader waits for the first report of a member at its own site.
 	firstReportWait = 150 * time.Millisecond
 )
 
