@@ -30,22 +30,30 @@ type reachableResponse struct {
 
 // seekLeader contacts the other members while this member has no leader or cannot get a lease. If only the
 // link between this member and the leader is broken, a third member passes that on to the leader, which may
-// then hand its leadership to the third member.
+// then hand its leadership to the third member. A member that has just started or was isolated may reach a third
+// member a moment before the leader reaches it, so it waits for one lease before it says that it is stranded.
 func (w *Watchdog) seekLeader(ctx context.Context) {
 	if w.cfg.standalone() {
 		return
 	}
 	n := w.node.Load()
+	away := true           // this member reaches no member that has a leader
+	var returned time.Time // when away last ended
 	for {
 		changed := w.leaderChanged.Next()
 		again := time.After(w.cfg.Lease)
 		// A member may receive the leader's heartbeats and still be unable to connect to the leader for a
 		// lease.
 		unleased := !w.LeaseEnd().IsZero() && time.Since(w.LeaseEnd()) >= w.cfg.Lease && w.DiskFault() == ""
-		if (w.leaderAddress() == "" || unleased) && len(n.servers()) > 0 {
-			w.confirmPrimaryWithPeers(ctx, n)
+		led := w.leaderAddress() != ""
+		if (!led || unleased) && len(n.servers()) > 0 {
+			led = w.confirmPrimaryWithPeers(ctx, n, helloRequest{Stranded: !away && time.Since(returned) >= w.cfg.Lease})
 			again = time.After(discoverInterval)
 		}
+		if away && led {
+			returned = time.Now()
+		}
+		away = !led
 		select {
 		case <-ctx.Done():
 			return
@@ -55,21 +63,26 @@ func (w *Watchdog) seekLeader(ctx context.Context) {
 	}
 }
 
-// confirmPrimaryWithPeers tells the other members that this member has lost contact with the leader, and
-// checks whether they agree with it on the primary and its timeline. A response counts only if it comes from
-// a member of this cluster that has a leader and whose cluster state is at least as new as this member's. One
-// match is enough: it is recorded in confirmedByPeer, which postpones fencing the primary.
-func (w *Watchdog) confirmPrimaryWithPeers(ctx context.Context, n *node) {
+// confirmPrimaryWithPeers sends q to the other members, and checks whether they agree with this member on the
+// primary and its timeline. A response counts only if it comes from a member of this cluster that has a leader and
+// whose cluster state is at least as new as this member's. One match is enough: it is recorded in confirmedByPeer,
+// which postpones fencing the primary. The result is true if any member of this cluster that responded has a leader.
+func (w *Watchdog) confirmPrimaryWithPeers(ctx context.Context, n *node, q helloRequest) (led bool) {
 	if w.Split() != "" {
-		return
+		return false
 	}
 	asked := time.Now()
 	state := w.State()
-	for _, h := range w.discoverMembers(ctx, helloRequest{Stranded: true}) {
-		if h.Leader != "" && h.Cluster == n.clusterID() && h.Epoch >= state.Epoch && h.Primary == state.Primary && h.Timeline == state.Timeline {
+	for _, h := range w.discoverMembers(ctx, q) {
+		if h.Leader == "" || h.Cluster != n.clusterID() {
+			continue
+		}
+		led = true
+		if h.Epoch >= state.Epoch && h.Primary == state.Primary && h.Timeline == state.Timeline {
 			w.confirmedByPeer.Store(&asked)
 		}
 	}
+	return led
 }
 
 // QuorumUntil returns the time up to which this member is known to agree with the majority. That is the end

@@ -2,6 +2,7 @@ package watchdog
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -33,6 +34,43 @@ func TestCutBetweenTwoMembersOnly(t *testing.T) {
 	})
 }
 
+// TestReturningMember checks that a member that reaches a follower a moment before the leader does not move the
+// leadership. If it still does not reach the leader a lease later, the follower leads.
+func TestReturningMember(t *testing.T) {
+	for _, absence := range []string{"stopped", "cut off"} {
+		for _, lasting := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s, lasting=%t", absence, lasting), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					g, leader := newLeased(t)
+					followers := g.followers(leader)
+					away, want := followers[0], leader
+					if absence == "stopped" {
+						away.mustStop(false)
+					} else {
+						away.cutOff()
+					}
+					time.Sleep(5 * g.cfg.Lease)
+					g.network.healExcept(leader.name, away.name)
+					if absence == "stopped" {
+						away.start()
+					}
+					if lasting {
+						want = followers[1]
+					} else {
+						time.Sleep(g.cfg.Lease / 2)
+						g.network.heal()
+					}
+					time.Sleep(4 * g.cfg.Lease)
+					if got := nameOf(away.leaderAddress()); got != want.name {
+						t.Fatalf("%s follows %q, want %s", away.name, got, want.name)
+					}
+					g.undisturbed(want, 2*g.cfg.Lease)
+				})
+			})
+		}
+	}
+}
+
 // TestOneThatIsCutOffIsVouchedForByNobody checks that no peer confirms the primary of an isolated member, so
 // that the primary is eventually fenced.
 func TestOneThatIsCutOffIsVouchedForByNobody(t *testing.T) {
@@ -41,7 +79,7 @@ func TestOneThatIsCutOffIsVouchedForByNobody(t *testing.T) {
 		lost := g.followers(leader)[0]
 		lost.cutOff()
 		g.until("it looks for a leader", func() bool { return lost.leaderAddress() == "" })
-		lost.confirmPrimaryWithPeers(t.Context(), lost.node.Load())
+		lost.confirmPrimaryWithPeers(t.Context(), lost.node.Load(), helloRequest{Stranded: true})
 		if lost.QuorumUntil() != lost.LeaseEnd() {
 			t.Error("somebody has vouched for it")
 		}
@@ -56,14 +94,14 @@ func TestNobodyVouchesForAnotherPrimary(t *testing.T) {
 		m := g.followers(leader)[0]
 		n := m.node.Load()
 		g.until("the others, that have the same primary and a leader, vouch for it", func() bool {
-			m.confirmPrimaryWithPeers(t.Context(), n)
+			m.confirmPrimaryWithPeers(t.Context(), n, helloRequest{Stranded: true})
 			return m.confirmedByPeer.Load() != nil
 		})
 		m.confirmedByPeer.Store(nil)
 		old := *m.State()
 		old.Primary = "b"
 		m.state.Store(&old)
-		m.confirmPrimaryWithPeers(t.Context(), n)
+		m.confirmPrimaryWithPeers(t.Context(), n, helloRequest{Stranded: true})
 		if m.confirmedByPeer.Load() != nil {
 			t.Error("a primary is vouched for that is none")
 		}

@@ -84,6 +84,16 @@ func (n *network) heal() {
 	}
 }
 
+// healExcept restores all links but the one between two hosts, which it cuts.
+func (n *network) healExcept(a, b string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.cuts = map[[2]string]bool{{a, b}: true, {b, a}: true}
+	for _, s := range n.streams {
+		s.changed.Broadcast()
+	}
+}
+
 // stream is one direction of a connection. The network's lock guards it.
 type stream struct {
 	network  *network
