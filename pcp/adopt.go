@@ -13,7 +13,7 @@ func (s *Server) adopt(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	reports, err := s.deps.reports(ctx)
+	reports, err := s.deps.awaitReports(ctx)
 	if err != nil {
 		return err
 	}

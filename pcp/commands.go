@@ -145,7 +145,7 @@ func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (ne
 	if tried.Epoch == state.Epoch {
 		return *state, false, nil
 	}
-	if err := s.requireQuorum(); err != nil {
+	if err := s.requireQuorum(ctx); err != nil {
 		return cluster.State{}, false, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
@@ -159,19 +159,6 @@ func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (ne
 		return next, false, fmt.Errorf("the command failed: %w", err)
 	}
 	return next, true, nil
-}
-
-// requireQuorum returns an error if there is no quorum or no leader, so that a command fails immediately
-// instead of timing out.
-func (s *Server) requireQuorum() error {
-	w := s.deps.Watchdog()
-	switch {
-	case !w.Quorum:
-		return httpErrorf(http.StatusServiceUnavailable, "%s is not connected to a majority of the members; nothing was changed", s.deps.Member)
-	case w.Leader == "":
-		return httpErrorf(http.StatusServiceUnavailable, "the members have no leader yet; nothing was changed")
-	}
-	return nil
 }
 
 func (s *Server) attach(ctx context.Context, r *request) error {
@@ -329,7 +316,7 @@ func afterRemoval(s *cluster.State, member string) string {
 
 // changeMembership calls change with a timeout, after checking that a majority of the members is connected.
 func (s *Server) changeMembership(ctx context.Context, change func(context.Context) error) error {
-	if err := s.requireQuorum(); err != nil {
+	if err := s.requireQuorum(ctx); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
@@ -425,7 +412,7 @@ func (s *Server) checkMove(ctx context.Context, o addressRequest) (string, error
 	if !hasMember(s.members(), o.Member) {
 		return "", unknownMember(s.members(), o.Member)
 	}
-	reports, err := s.deps.reports(ctx)
+	reports, err := s.deps.awaitReports(ctx)
 	if err != nil {
 		return "", err
 	}

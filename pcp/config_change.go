@@ -81,7 +81,7 @@ func (s *Server) changeConfig(ctx context.Context, r *request) error {
 	case s.deps.Cluster.State().Format < cluster.FifthRelease:
 		return conflict("a shared configuration requires all members to run release 1.1.0 or later; see pgproxy watchdog")
 	}
-	reports, err := s.deps.reports(ctx)
+	reports, err := s.deps.awaitReports(ctx)
 	if err != nil {
 		return err
 	}

@@ -94,10 +94,10 @@ func (s *Server) acceptLoss(ctx context.Context, r *request, node string, hostOf
 		return conflict("promote requires failover.mode: managed, and servers with agents")
 	}
 	c := cluster.Command{Kind: cluster.KindAcceptLoss, Backend: node}
-	if state := s.deps.Cluster.State(); hostOff || state.OldVersion() != nil {
-		reports, err := s.deps.reports(ctx)
+	if hostOff || s.deps.Cluster.State().OldVersion() != nil {
+		reports, err := s.deps.awaitReports(ctx)
 		if err == nil {
-			c, err = downgradeCommand(state, reports, s.presentMembers(), node, hostOff)
+			c, err = downgradeCommand(s.deps.Cluster.State(), reports, s.presentMembers(), node, hostOff)
 		}
 		if err != nil {
 			return err
@@ -334,7 +334,7 @@ func (s *Server) checkPromote(ctx context.Context, node string) error {
 // requireStreaming rejects a switchover target that is not receiving WAL. Otherwise the primary would be
 // stopped, the target would never get its remaining WAL, and writes would be blocked for nothing.
 func (s *Server) requireStreaming(ctx context.Context, node string) error {
-	reports, err := s.deps.reports(ctx)
+	reports, err := s.deps.awaitReports(ctx)
 	if err != nil {
 		return err
 	}
@@ -350,41 +350,6 @@ func (s *Server) requireStreaming(ctx context.Context, node string) error {
 	}
 	return conflict("%s does not stream from the primary and would not receive its remaining WAL; see pgproxy health", node)
 }
-
-// awaitAgents returns an error if one of the backends has no agent, or its agent does not report within
-// reportWait.
-func (s *Server) awaitAgents(ctx context.Context, backends ...*cluster.Backend) error {
-	for _, b := range backends {
-		if b.Agent == "" {
-			return conflict("%s has no agent", b.Name)
-		}
-	}
-	late := time.NewTimer(reportWait)
-	defer late.Stop()
-	again := time.NewTicker(reportWait / 20)
-	defer again.Stop()
-	for {
-		reports, err := s.deps.reports(ctx)
-		if err != nil {
-			return err
-		}
-		i := slices.IndexFunc(backends, func(b *cluster.Backend) bool { return agentReport(reports, b.Agent, b.Name) == nil })
-		if i < 0 {
-			return nil
-		}
-		select {
-		case <-again.C:
-		case <-late.C:
-			return conflict("the agent of %s (member %s) does not report to the leader", backends[i].Name, backends[i].Agent)
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// reportWait is how long a command waits for an agent's report, for a connection to the majority, or for the
-// cluster state to catch up. These can be missing briefly, for example just after a leader election.
-const reportWait = 2 * time.Second
 
 // switchoverResult reports whether the switchover with the given ID has ended, and returns an error if it
 // failed.

@@ -298,7 +298,7 @@ func (run *restartRun) checkServers(ctx context.Context, state *cluster.State) (
 	if p := state.UpPrimary(); p == nil || !takesPart(p) {
 		return nil, conflict("no primary with an agent is up")
 	}
-	reports, err := run.s.deps.reports(ctx)
+	reports, err := run.s.deps.awaitReports(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -388,7 +388,7 @@ func (run *restartRun) prepare(ctx context.Context, step RestartStep) error {
 		if failed = run.checkRejected(servers); failed != nil {
 			return ""
 		}
-		if state.Primary != run.primary {
+		if state = run.s.deps.Cluster.State(); state.Primary != run.primary { // checkServers may have waited
 			failed = conflict("%s has become the primary", state.Primary)
 			return ""
 		}

@@ -272,7 +272,7 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 			return plan, conflict("%s is not streaming from %s; see pgproxy health", b.Name, state.Primary)
 		}
 	}
-	reports, err := d.reports(ctx)
+	reports, err := d.awaitReports(ctx)
 	if err == nil {
 		err = rankForRollback(plan.Standbys, state, reports)
 	}

@@ -31,7 +31,7 @@ type reachableResponse struct {
 // seekLeader contacts the other members while this member has no leader or cannot get a lease. If only the
 // link between this member and the leader is broken, a third member passes that on to the leader, which may
 // then hand its leadership to the third member. A member that has just started or was isolated may reach a third
-// member a moment before the leader reaches it, so it waits for one lease before it says that it is stranded.
+// member a moment before the leader reaches it, so it waits at least a lease before it says that it is stranded.
 func (w *Watchdog) seekLeader(ctx context.Context) {
 	if w.cfg.standalone() {
 		return

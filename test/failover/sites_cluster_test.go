@@ -83,14 +83,7 @@ func (s *spread) join(h *rig.Host) {
 	if !h.HasServer {
 		args = append(args, "--witness")
 	}
-	via := s.primary()
-	s.until(h.Name+" is a member", func(ctx context.Context) error {
-		out, err := via.PCP(ctx, args...)
-		if err != nil && !strings.Contains(out, "not connected to a majority") { // an election only delays the command
-			return await.Stop(err)
-		}
-		return err
-	})
+	s.order(s.primary(), args...)
 }
 
 // running returns the hosts on which pgproxy runs.
