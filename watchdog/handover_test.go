@@ -45,7 +45,9 @@ func TestReturningMember(t *testing.T) {
 					followers := g.followers(leader)
 					away, want := followers[0], leader
 					if absence == "stopped" {
-						away.mustStop(false)
+						if err := away.stop(); err != nil {
+							t.Fatal(err)
+						}
 					} else {
 						away.cutOff()
 					}
