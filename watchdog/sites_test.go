@@ -25,6 +25,7 @@ func TestBootedSiteAwaitsTheOther(t *testing.T) {
 		g := withServers(t, withWitness("w"), "h1", "h2", "w")
 		h1, h2, w := g.members["h1"], g.members["h2"], g.members["w"]
 		h2.propose(cluster.Command{Kind: cluster.KindSites, Sites: map[string]string{"h1": "east", "w": "east", "h2": "west"}})
+		g.until("all members know the sites", func() bool { return h1.State().HasSites() && w.State().HasSites() })
 
 		// A mere restart of pgproxy does not wait for the other site.
 		h2.cutOff()
