@@ -157,7 +157,7 @@ func (p *pass) knownWALEnd(backend string) cluster.LSN {
 // primary's WAL. A later leader does not know the primary's WAL rate, so that amount is subtracted from the
 // primary's position here if it exceeds maxLag.
 func (p *pass) knownWALEnds() []cluster.KnownLog {
-	if p.state.Format < cluster.SecondRelease {
+	if p.state.Format < cluster.Release020 {
 		return nil
 	}
 	var all []cluster.KnownLog

@@ -19,7 +19,7 @@ import (
 // and the resulting State.
 func runScripts(t *testing.T, format int, step func(pos string, s *cluster.State)) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		if format < cluster.FifthRelease && (path == "testdata/restored" || path == "testdata/logical_slots" || path == "testdata/upgrade") {
+		if format < cluster.Release110 && (path == "testdata/restored" || path == "testdata/logical_slots" || path == "testdata/upgrade") {
 			return // its commands need that level
 		}
 		s := &script{now: testStart, format: format}
@@ -88,12 +88,12 @@ func TestRewordingChangesNoDecision(t *testing.T) {
 	}
 }
 
-// TestOlderMembersGetSentences checks that below FifthRelease the State has no codes, and that a rewording does not
+// TestOlderMembersGetSentences checks that below Release110 the State has no codes, and that a rewording does not
 // change the sentences that it has instead.
 func TestOlderMembersGetSentences(t *testing.T) {
 	repeated := false // a script has recognized the stored sentence of the last failover
 	released := func(code cause.Code) bool { return cause.Wording[code] == "" }
-	checkSameStates(t, cluster.FourthRelease, released, func(pos string, _ *cluster.State, stored string) {
+	checkSameStates(t, cluster.Release101, released, func(pos string, _ *cluster.State, stored string) {
 		if strings.Contains(stored, `"code"`) {
 			t.Errorf("%s: the state is %s, want one without a code", pos, stored)
 		}

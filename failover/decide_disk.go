@@ -21,13 +21,13 @@ func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 // backendSpecs returns the backends in the leader's configuration. It clears their preferences, and the
 // storage setting that marks a DRBD host, until all members run a release that can decode them.
 func (p *pass) backendSpecs() []cluster.Spec {
-	if p.state.Format >= cluster.FourthRelease {
+	if p.state.Format >= cluster.Release101 {
 		return p.in.Backends
 	}
 	all := slices.Clone(p.in.Backends)
 	for i := range all {
 		all[i].Preference = cluster.Preference{}
-		if p.state.Format < cluster.ThirdRelease {
+		if p.state.Format < cluster.Release100 {
 			all[i].Storage = ""
 		}
 	}

@@ -19,7 +19,7 @@ const unadoptedWait = 3 * time.Second
 // a rebuild, and the mark that a server needs a rebuild. Such entries remain from an earlier release, or from
 // a time when failover.mode was managed.
 func releaseAgentWork(p *pass) {
-	if p.agentsMayWork() || p.state.Format < cluster.FourthRelease {
+	if p.agentsMayWork() || p.state.Format < cluster.Release101 {
 		return
 	}
 	const why = "pgproxy does not manage the servers"
@@ -190,7 +190,7 @@ func (p *pass) primaryIdentity() ServerIdentity {
 // last promotion. That backend is the writer endpoint, and the promotion was merely seen through the reader
 // endpoint first.
 func followPrimaryAlias(p *pass) {
-	if p.state.Operation != nil || p.state.Format < cluster.FourthRelease || p.lacksPositions() && len(p.observedPrimaries("")) > 1 {
+	if p.state.Operation != nil || p.state.Format < cluster.Release101 || p.lacksPositions() && len(p.observedPrimaries("")) > 1 {
 		return
 	}
 	id, previous := p.primaryIdentity(), ""
@@ -220,7 +220,7 @@ func (p *pass) isPrimaryAlias(o cluster.Observation) bool {
 // reportUnadoptedPrimaries records a problem for each primary that gets no writes until an operator adopts
 // it, and ends the problem when that is no longer so.
 func reportUnadoptedPrimaries(p *pass) {
-	if p.state.Format < cluster.FourthRelease {
+	if p.state.Format < cluster.Release101 {
 		return
 	}
 	for _, b := range p.activeBackends() {

@@ -63,7 +63,7 @@ func (p *pass) confirmingImpostors() []cluster.Impostor {
 // replication client then cannot confirm commits under a standby's name by accident.
 func renameStandbys(p *pass) {
 	g, l := p.state.Guarantee, p.agentReport(p.state.Backend(p.state.Primary))
-	if p.state.Format < cluster.FourthRelease || p.state.Operation != nil || g == nil || l == nil || l.Server != cluster.ServerPrimary {
+	if p.state.Format < cluster.Release101 || p.state.Operation != nil || g == nil || l == nil || l.Server != cluster.ServerPrimary {
 		return
 	}
 	switch {

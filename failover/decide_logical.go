@@ -13,7 +13,7 @@ func manageLogicalSlots(p *pass) {
 	old, primary := cmp.Or(p.state.Logical, new(cluster.Logical)), p.state.UpPrimary()
 	l := p.agentReport(primary)
 	switch {
-	case p.state.Format < cluster.FifthRelease || p.state.Operation.BarrierBegun():
+	case p.state.Format < cluster.Release110 || p.state.Operation.BarrierBegun():
 		return
 	case !p.managed() && len(old.Slots) > 0:
 		// The slots stay in the record without protection. A later failover then drops the standbys' copies.

@@ -40,7 +40,7 @@ func replaceRefusingPrimary(p *pass) {
 // superuser must get one too.
 func (p *pass) refusesLogins(b *cluster.Backend) bool {
 	l := p.agentReport(b)
-	if b.Name != p.state.Primary || !p.managed() || p.state.Format < cluster.SixthRelease || p.in.DiskWait == 0 || p.state.OnDisk(b.Name) ||
+	if b.Name != p.state.Primary || !p.managed() || p.state.Format < cluster.Release120 || p.in.DiskWait == 0 || p.state.OnDisk(b.Name) ||
 		l == nil || l.Server != cluster.ServerPrimary || !pgerrcode.IsSystemError(l.NewLogin) {
 		return false
 	}

@@ -19,7 +19,7 @@ func (c candidate) replaysLong() bool { return c.replayBacklog >= 512<<20/maxLag
 // it is at the old primary's site (L3). It reports whether it has done so. The standby then wins the next comparison,
 // because it has as much WAL. If it does not get there in time, best is promoted, so no commit is given up.
 func (p *pass) beginLimitedCatchUp(best *candidate, reported []candidate, o *cluster.Operation) bool {
-	if best.target || p.acceptedStandby() != "" || p.state.Format < cluster.SixthRelease || !p.in.Known.Fetching.IsZero() {
+	if best.target || p.acceptedStandby() != "" || p.state.Format < cluster.Release120 || !p.in.Known.Fetching.IsZero() {
 		return false
 	}
 	able := slices.DeleteFunc(p.promotable(reported, o.Old), func(c candidate) bool {

@@ -25,12 +25,12 @@ const (
 // skips a lost primary that has no successor yet, because the problem that explains why it is not replaced
 // must stay even if the server responds.
 func updateProblems(p *pass) {
-	if p.state.Format < cluster.SecondRelease {
+	if p.state.Format < cluster.Release020 {
 		return
 	}
 	for _, b := range p.activeBackends() {
 		found := p.problems(b)
-		if p.state.Format < cluster.ThirdRelease { // earlier releases store only one problem for each backend
+		if p.state.Format < cluster.Release100 { // earlier releases store only one problem for each backend
 			found = found[:min(1, len(found))]
 		}
 		if b.Name == p.state.Former {
@@ -60,7 +60,7 @@ func updateProblems(p *pass) {
 func (p *pass) detailChanged(now, before cluster.Problem) bool {
 	l := p.agentReport(p.state.Backend(now.Backend))
 	lasts := now.Kind == cluster.ProblemNoReaders || l != nil && slices.Contains(l.Known(), now)
-	return p.state.Format >= cluster.ThirdRelease && lasts && now.Detail != before.Detail
+	return p.state.Format >= cluster.Release100 && lasts && now.Detail != before.Detail
 }
 
 // clearDelayFor returns how long a problem must be absent before it is ended. The delay is short for
@@ -86,7 +86,7 @@ func (p *pass) absentFor(known cluster.Problem) time.Duration {
 // proposeProblem proposes to record a problem, or to end it if over is true.
 func (p *pass) proposeProblem(problem cluster.Problem, over bool) {
 	c := cluster.Command{Kind: cluster.KindTrouble, Backend: problem.Backend, Problem: problem.Kind, Reason: problem.Detail, Cause: problem.Cause, Off: over}.For(&p.state)
-	if p.state.Format < cluster.ThirdRelease {
+	if p.state.Format < cluster.Release100 {
 		problem.Detail = c.Reason
 		c.Problem, c.Reason, c.Off = cluster.ProblemUnknown, problem.LegacyText(), false
 		if over {
@@ -117,7 +117,7 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 		add(cluster.ProblemNotStreaming, p.state.Primary)
 	}
 	// Members of earlier releases cannot decode the kinds of problems in this block.
-	if p.state.Format >= cluster.ThirdRelease {
+	if p.state.Format >= cluster.Release100 {
 		if l := p.agentReport(b); l != nil {
 			all = append(all, slices.DeleteFunc(l.Known(), func(f cluster.Problem) bool { return !cluster.Command{Problem: f.Kind}.Known(&p.state) })...)
 			if l.Server == cluster.ServerUnknown && l.Postmaster == cluster.PostmasterRunning && l.Trouble != "" {
@@ -156,7 +156,7 @@ func (p *pass) noReaders() (why string) {
 // reportStuckRebuilds records a problem for each rebuild that has failed or whose agent is unreachable. The
 // rebuild stays pending until it succeeds.
 func reportStuckRebuilds(p *pass) {
-	if p.state.Format < cluster.ThirdRelease || p.state.Operation != nil {
+	if p.state.Format < cluster.Release100 || p.state.Operation != nil {
 		return
 	}
 	for i := range p.state.Backends {
@@ -236,7 +236,7 @@ func reportBlockedFailover(p *pass) {
 // setNotReplaced records why a lost primary is not being replaced. The code is cause.NotReplaced or
 // cause.NotReplacedYet. Each change of the cause creates an event.
 func (p *pass) setNotReplaced(old *cluster.Backend, code cause.Code, why *cause.Cause) {
-	if p.state.Format >= cluster.SecondRelease {
+	if p.state.Format >= cluster.Release020 {
 		p.proposeProblem(cluster.Problem{Kind: cluster.ProblemNotReplaced, Backend: old.Name, Cause: &cause.Cause{Code: code, Inner: why}}, false)
 	}
 }

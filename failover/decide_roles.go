@@ -28,7 +28,7 @@ func markBackendsDown(p *pass) {
 // counts only until the status or the role of b changes again.
 func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	agent := p.agentReport(b)
-	if p.state.Format < cluster.ThirdRelease || agent == nil || agent.Postmaster == cluster.PostmasterKilled || p.views[b.Name].finding.verdict != verdictDead || b.Role != cluster.RoleUnknown {
+	if p.state.Format < cluster.Release100 || agent == nil || agent.Postmaster == cluster.PostmasterKilled || p.views[b.Name].finding.verdict != verdictDead || b.Role != cluster.RoleUnknown {
 		return false
 	}
 	if o := p.state.Operation; o != nil {

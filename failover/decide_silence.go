@@ -8,9 +8,9 @@ import (
 
 // silentFor returns the longest time for which any voter's probes of a backend have had no response. The
 // history of failovers counts that time as time without writes. The result is 0 while the State's format
-// level is below SecondRelease, because older members cannot decode Command.Silent.
+// level is below Release020, because older members cannot decode Command.Silent.
 func (p *pass) silentFor(b *cluster.Backend) time.Duration {
-	if p.state.Format < cluster.SecondRelease {
+	if p.state.Format < cluster.Release020 {
 		return 0
 	}
 	var silent time.Duration

@@ -141,7 +141,7 @@ func finishStopPhase(p *pass) {
 	switch {
 	case o.InPlace() && mine && l.Stopped:
 		p.advance(cluster.PhaseRestart, "", "")
-	case p.state.Format >= cluster.FourthRelease && l != nil && (o.Forced || unclean && l.Storage != ""):
+	case p.state.Format >= cluster.Release101 && l != nil && (o.Forced || unclean && l.Storage != ""):
 		p.advance(cluster.PhaseDetach, "", o.Old+" cannot write its files, and so cannot shut down cleanly")
 	case mine && l.Failed != "":
 		p.advance(cluster.PhaseRestart, "", l.Failed)

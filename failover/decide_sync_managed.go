@@ -28,7 +28,7 @@ const (
 // command records the choice, and a second command records that it is in effect. In between, a failover must
 // also consider the previous standbys (S5).
 func manageSyncStandbys(p *pass) {
-	if p.state.Format < cluster.ThirdRelease || p.state.Operation.BarrierBegun() {
+	if p.state.Format < cluster.Release100 || p.state.Operation.BarrierBegun() {
 		return
 	}
 	rule, g, primary := p.syncRule(), p.state.Guarantee, p.state.Backend(p.state.Primary)

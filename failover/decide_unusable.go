@@ -302,5 +302,5 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 // expected to shut down cleanly.
 func (p *pass) storageFails(o *cluster.Operation) bool {
 	old := p.state.Backend(o.Old)
-	return o.Forced || p.state.Format >= cluster.FourthRelease && !p.state.OnDisk(old.Name) && p.whyCannotWrite(old, 0) != nil
+	return o.Forced || p.state.Format >= cluster.Release101 && !p.state.OnDisk(old.Name) && p.whyCannotWrite(old, 0) != nil
 }

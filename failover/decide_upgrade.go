@@ -23,7 +23,7 @@ func (p *pass) whyNoUpgrade(o *cluster.Operation) string {
 // crashedInUpgrade reports whether the old primary of the upgrade in progress has stopped without a clean shutdown.
 func (p *pass) crashedInUpgrade() bool {
 	l := p.agentReport(p.state.Backend(p.state.Operation.Old))
-	return p.state.Upgrading() != nil && p.state.Format >= cluster.SixthRelease && l != nil && l.SystemID != 0 && !l.Clean &&
+	return p.state.Upgrading() != nil && p.state.Format >= cluster.Release120 && l != nil && l.SystemID != 0 && !l.Clean &&
 		(l.Server == cluster.ServerStopped || l.Server == cluster.ServerBusy)
 }
 

@@ -16,7 +16,7 @@
 //
 // # Classifying a query string
 //
-// The lexer computes the fingerprint (fingerprint.go). The fingerprint and the ID of the catalog form the key
+// The lexer computes the fingerprint (lexer.go). The fingerprint and the ID of the catalog form the key
 // of the verdict cache (cache.go). On a cache miss, the fingerprint is decoded into tokens (token.go) and
 // each statement is classified by its first keyword (statement.go, setting.go). A statement that may be a
 // read is then scanned for anything that disqualifies it (scan.go, keywords.go, catalog.go). The effects on
@@ -37,7 +37,7 @@
 // builder.go turns the result into a graph. A node is a call of a function, a read of a table or a write to a
 // table. Edges lead to the functions, triggers, constraints and cascades that run as a consequence. A
 // statement has the facts of all nodes that are reachable from its names, operators and types (names.go,
-// closure.go, proof.go). If the graph cannot prove a statement harmless, the caller must be conservative: it
+// dependency_graph.go, proof.go). If the graph cannot prove a statement harmless, the caller must be conservative: it
 // resets the connection, queries the server for the session state, or uses the primary.
 //
 // The catalogs of all databases share the nodes of the built-in functions (builtins.go). Unmodified copies of

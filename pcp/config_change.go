@@ -78,7 +78,7 @@ func (s *Server) changeConfig(ctx context.Context, r *request) error {
 		return err
 	case s.deps.Shared == nil:
 		return errNoConfigCommands
-	case s.deps.Cluster.State().Format < cluster.FifthRelease:
+	case s.deps.Cluster.State().Format < cluster.Release110:
 		return conflict("a shared configuration requires all members to run release 1.1.0 or later; see pgproxy watchdog")
 	}
 	reports, err := s.deps.awaitReports(ctx)

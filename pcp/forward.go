@@ -64,7 +64,7 @@ func (d *Deps) otherMembers(ctx context.Context) map[string]error {
 			all[m.Name] = errors.New("the leader does not respond")
 		case !reported:
 			all[m.Name] = errors.New("the member has not reported to the leader recently")
-		case r.Format < cluster.SecondRelease:
+		case r.Format < cluster.Release020:
 			all[m.Name] = errOldRelease
 		default:
 			all[m.Name] = nil

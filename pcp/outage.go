@@ -30,7 +30,7 @@ func (o *Outage) CommitsWait() bool {
 // it returns a copy of s in which Outage describes that failure. Otherwise it returns s itself.
 func (d *Deps) withOutage(s *cluster.State, stuck bool, now time.Time) *cluster.State {
 	f := d.failure()
-	if s.Format >= cluster.FourthRelease && !stuck || s.Outage != nil || f == nil {
+	if s.Format >= cluster.Release101 && !stuck || s.Outage != nil || f == nil {
 		return s
 	}
 	own := *s

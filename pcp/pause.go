@@ -195,7 +195,7 @@ func (s *Server) otherMembersPause(ctx context.Context, epoch uint64) (running s
 		case m.Name == s.deps.Member || m.Witness || m.State != stateLeader && m.State != stateFollower:
 		case !reported: // a newly elected leader may have no report from this member yet
 			late = append(late, m.Name)
-		case r.Format < cluster.SecondRelease:
+		case r.Format < cluster.Release020:
 			running[m.Name] = unknownRunning
 		case r.Epoch < epoch || r.Pause == nil:
 			late = append(late, m.Name)

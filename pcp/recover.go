@@ -68,8 +68,8 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 
 func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeRequest) (cluster.State, bool, error) {
 	state := s.deps.Cluster.State()
-	// Below SixthRelease, every rebuild uses pg_basebackup.
-	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace, FromPrimary: o.FromPrimary && state.Format >= cluster.SixthRelease}
+	// Below Release120, every rebuild uses pg_basebackup.
+	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace, FromPrimary: o.FromPrimary && state.Format >= cluster.Release120}
 	// Wait for the backend's agent only if the cluster state allows the rebuild. Otherwise let propose reject
 	// the command, because its error is more helpful than one about a missing agent.
 	if _, err := cluster.Apply(*state, c); err == nil {

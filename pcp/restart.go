@@ -235,7 +235,7 @@ func (s *Server) checkRestartable(state *cluster.State) error {
 		return conflict("cannot restart the servers: the primary %s has no agent", primary.Name)
 	case state.OnDisk(primary.Name):
 		return conflict("restart does not support a DRBD disk; pgproxy promote restarts the server on the other host")
-	case state.Format < cluster.FourthRelease:
+	case state.Format < cluster.Release101:
 		return conflict("restart requires all members to run release 1.0.1 or later; see pgproxy watchdog")
 	}
 	return nil

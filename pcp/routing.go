@@ -43,7 +43,7 @@ func (s *Server) explainOldMembers(ctx context.Context, absent map[string]string
 	}
 	reports, _ := s.deps.reports(ctx) // without reports, the errors stay as they are
 	for member := range absent {
-		if r, ok := reports[member]; ok && r.Format < cluster.FifthRelease {
+		if r, ok := reports[member]; ok && r.Format < cluster.Release110 {
 			absent[member] = errOldRelease.Error()
 		}
 	}

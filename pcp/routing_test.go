@@ -24,7 +24,7 @@ func TestRoutingOfAllMembers(t *testing.T) {
 	f.deps.Reports = func(ctx context.Context) (map[string]cluster.Reported, error) {
 		all, err := reports(ctx)
 		old := all["h3"]
-		old.Format = cluster.FifthRelease - 1
+		old.Format = cluster.Release110 - 1
 		all["h3"] = old
 		return all, err
 	}

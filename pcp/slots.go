@@ -59,7 +59,7 @@ func (d *Deps) currentSlots(ctx context.Context) ([]cluster.SlotCopies, error) {
 	// Give the leader time to record a new slot. Only the record says whether it is protected.
 	for late := time.Now().Add(reportWait); err == nil && time.Now().Before(late); {
 		changed, state := d.Cluster.Changed(), d.Cluster.State()
-		if !d.Managed || state.Format < cluster.FifthRelease || !slices.ContainsFunc(slots, func(s cluster.SlotState) bool {
+		if !d.Managed || state.Format < cluster.Release110 || !slices.ContainsFunc(slots, func(s cluster.SlotState) bool {
 			return !s.Invalid && state.Logical.Slot(s.Name).Name == ""
 		}) {
 			break

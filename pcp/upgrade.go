@@ -250,9 +250,9 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 		return plan, conflict("the server is on a DRBD disk%s", pgupgrade.Manual)
 	case len(status.Watchdog.Members) < 3 || len(state.Backends) < 2:
 		return plan, conflict("a rollback needs a standby and a majority without the primary's host; add a host or a witness%s", strings.Replace(pgupgrade.Manual, "; ", ", or ", 1))
-	case state.Format < cluster.FifthRelease:
+	case state.Format < cluster.Release110:
 		return plan, conflict("an upgrade needs all members to run release 1.1.0 or later; see pgproxy watchdog")
-	case state.Format < cluster.SixthRelease && run.options.LinkStandby:
+	case state.Format < cluster.Release120 && run.options.LinkStandby:
 		return plan, conflict("--link-standby needs all members to run release 1.2.0 or later; see pgproxy watchdog")
 	case whyBusy(state) != "":
 		return plan, conflict("%s", whyBusy(state))

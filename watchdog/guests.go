@@ -62,7 +62,7 @@ func (w *Watchdog) awaitClaims(ctx context.Context) error {
 	}
 	for {
 		changed := w.Changed()
-		if w.State().Format >= cluster.FourthRelease {
+		if w.State().Format >= cluster.Release101 {
 			return nil
 		}
 		select {

@@ -65,7 +65,7 @@ func (g *loopbackGroup) startGuest(h invite.Host) *member {
 }
 
 func (g *loopbackGroup) raiseFormat() {
-	g.members["h1"].propose(cluster.Command{Kind: cluster.KindFormat, At: time.Now(), Format: cluster.FourthRelease})
+	g.members["h1"].propose(cluster.Command{Kind: cluster.KindFormat, At: time.Now(), Format: cluster.Release101})
 }
 
 func (g *loopbackGroup) token(ttl time.Duration) invite.Token {

@@ -146,7 +146,7 @@ func (w *Watchdog) situation(n *node) (takeover.Situation, error) {
 	switch {
 	case err != nil:
 		return takeover.Situation{}, fmt.Errorf("read data_dir: %w", err)
-	case state.Format < cluster.FourthRelease:
+	case state.Format < cluster.Release101:
 		return takeover.Situation{}, errors.New("a member of this cluster may run a release before 1.0.1, which cannot rejoin after a takeover; see docs/troubleshooting.md for the manual steps")
 	}
 	report := w.report()

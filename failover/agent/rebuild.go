@@ -107,7 +107,7 @@ func (a *Agent) usesCommand(t *task) bool {
 		return false
 	}
 	// The leader of an earlier release would end the rebuild before the replay.
-	if t.state.Format < cluster.SixthRelease {
+	if t.state.Format < cluster.Release120 {
 		a.log.Warn("using pg_basebackup instead of agent.rebuild_command, which needs pgproxy 1.2.0 on all members")
 		return false
 	}

@@ -12,7 +12,7 @@ import (
 // convertShared returns the shared configuration that the new version needs on this host, or nil if it needs no change.
 func convertShared(state *cluster.State, p *pgupgrade.Plan) (*cluster.Shared, error) {
 	next := state.Shared.WithSettings(p.ConvertSettings(state.Shared.Settings()))
-	if next != nil && state.Format < cluster.SixthRelease {
+	if next != nil && state.Format < cluster.Release120 {
 		return nil, fmt.Errorf("the upgrade changes the shared %s, which needs release 1.2.0 or later on all members; see pgproxy watchdog", strings.Join(next.Changed, " and "))
 	}
 	return next, nil

@@ -28,7 +28,7 @@ func Apply(s State, c Command) (State, error) {
 	if e.Format == 0 {
 		// A new cluster starts at the lowest format level, so that every version of pgproxy computes the same
 		// State from its Raft log.
-		e.Format = FirstRelease
+		e.Format = Release010
 	}
 	if c.requiredFormat() > e.Format {
 		return s, fmt.Errorf("apply %s: not all members run a version that supports this command", c.Kind)
@@ -301,7 +301,7 @@ func (e *edit) setMemberProblem(c Command) error {
 	switch {
 	case c.Member == "":
 		return errors.New("the command names no member")
-	case e.Format < ThirdRelease:
+	case e.Format < Release100:
 		// The older format cannot store a member's problems, so record only an event, as the second release
 		// does.
 		e.addEvent(p.event(c.Reason == ""))
@@ -317,7 +317,7 @@ func (e *edit) setMemberProblem(c Command) error {
 func (e *edit) setBackendProblem(b *Backend, c Command) error {
 	switch {
 	case c.Problem == ProblemUnknown:
-		// The command has the format of SecondRelease, in which a problem is only a text in Reason.
+		// The command has the format of Release020, in which a problem is only a text in Reason.
 		e.setLegacyProblem(b, c.Reason)
 	case c.Off:
 		e.endProblem(Problem{Kind: c.Problem, Backend: b.Name})
@@ -438,7 +438,7 @@ func (e *edit) replaceClusterData(b *Backend, c Command) error {
 	e.clearPrimary(c)
 	e.Former, e.Replaced, e.SystemID, e.Timeline, e.History, e.PrimaryTerms = "", e.SystemID, 0, 0, nil, nil
 	e.Sync, e.Logs, e.Upgrade = Sync{}, nil, nil
-	e.StrictPending = e.Format >= FifthRelease && e.Guarantee != nil && e.Guarantee.Rule.Strict && e.StrictSuspended.IsZero()
+	e.StrictPending = e.Format >= Release110 && e.Guarantee != nil && e.Guarantee.Rule.Strict && e.StrictSuspended.IsZero()
 	if !e.StrictPending {
 		e.Guarantee = nil
 	}
@@ -575,12 +575,12 @@ func (e *edit) setRebuild(b *Backend, c Command) {
 
 func (e *edit) detach(b *Backend, c Command) error {
 	switch {
-	case b.Name == e.Primary && b.Status == StatusDown && e.Operation == nil && e.Format >= ThirdRelease:
+	case b.Name == e.Primary && b.Status == StatusDown && e.Operation == nil && e.Format >= Release100:
 		// By detaching a primary that is down, the operator gives it up.
 		e.clearPrimary(c)
 	case b.Name == e.Primary:
 		return fmt.Errorf("%s is the primary", b.Name)
-	case b.Status == StatusRecovering && e.Format < SecondRelease:
+	case b.Status == StatusRecovering && e.Format < Release020:
 		return fmt.Errorf("%s is %s", b.Name, b.Status)
 	case b.Status == StatusDetached && c.Until.IsZero():
 		return nil

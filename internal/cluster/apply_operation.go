@@ -36,7 +36,7 @@ func (e *edit) begin(old *Backend, c Command) error {
 		if err := e.checkTarget(old, c.Target); err != nil {
 			return err
 		}
-		if o.Phase = PhaseCheckpoint; e.Format < SecondRelease {
+		if o.Phase = PhaseCheckpoint; e.Format < Release020 {
 			o.Phase = PhaseDrain
 		}
 	case MajorUpgrade:
@@ -108,7 +108,7 @@ func (e *edit) advance(c Command) error {
 	}
 	o := *e.Operation
 	forced := o.Phase == PhaseStop && c.Phase == PhaseDetach
-	if !o.canAdvanceTo(c.Phase) || o.Phase == PhasePromote || forced && e.Format < FourthRelease {
+	if !o.canAdvanceTo(c.Phase) || o.Phase == PhasePromote || forced && e.Format < Release101 {
 		return fmt.Errorf("%s cannot advance from phase %s to %s", o.Kind.Indefinite(), o.Phase, c.Phase)
 	}
 	// The old primary cannot shut down cleanly, so the switchover continues as a failover. That promotes the
@@ -121,7 +121,7 @@ func (e *edit) advance(c Command) error {
 		switch {
 		case b == nil:
 			return fmt.Errorf("no backend %q", c.Backend)
-		case b.Rebuild || b.Status == StatusDetached || b.Status == StatusRecovering && e.Format < SecondRelease:
+		case b.Rebuild || b.Status == StatusDetached || b.Status == StatusRecovering && e.Format < Release020:
 			return fmt.Errorf("%s cannot be promoted (status: %s, needs a rebuild: %t)", b.Name, b.Status, b.Rebuild)
 		case o.Kind.Planned() && (b.Name != o.Target || o.InPlace()):
 			return fmt.Errorf("%s is not the target %s", b.Name, o.Target)
@@ -297,7 +297,7 @@ func (e *edit) raiseFormat(c Command) error {
 	if c.Format <= e.Format {
 		return nil
 	}
-	if e.Format < ThirdRelease && c.Format >= ThirdRelease {
+	if e.Format < Release100 && c.Format >= Release100 {
 		e.leaveLegacy()
 	}
 	e.Format = c.Format
@@ -329,7 +329,7 @@ func (e *edit) recover(b *Backend, c Command) error {
 		e.addEvent(Event{Kind: EventRecoveryBegins, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 		return nil
 	}
-	b.Rebuild = b.Rebuild || c.InPlace || e.Format < SecondRelease || b.Role != RoleStandby && b.Status != StatusRecovering
+	b.Rebuild = b.Rebuild || c.InPlace || e.Format < Release020 || b.Role != RoleStandby && b.Status != StatusRecovering
 	e.setStatusAndRole(b, StatusRecovering, RoleUnknown)
 	e.addEvent(Event{Kind: EventRecoveryBegins, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	b.Recovery = &Recovery{ID: e.Epoch, InPlace: c.InPlace, FromPrimary: c.FromPrimary}

@@ -145,7 +145,7 @@ func TestNewCommandsNeedEveryMember(t *testing.T) {
 		{Kind: KindTrouble, Backend: "h1", Problem: ProblemSlow, Reason: "slow"},
 		{Kind: KindSetStatus, Backend: "h1", Status: StatusDown, Switchover: true},
 	} {
-		for _, format := range []int{FirstRelease, SecondRelease, Format} {
+		for _, format := range []int{Release010, Release020, Format} {
 			s := State{Format: format, Backends: []Backend{{Name: "h1", Status: StatusUp}}}
 			next, err := Apply(s, c)
 			if known := format >= c.requiredFormat(); known != (err == nil) || known != (len(next.Events) == 1) {

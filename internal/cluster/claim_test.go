@@ -13,7 +13,7 @@ func claimCommand(token, host, key string, at time.Duration) Command {
 }
 
 func TestClaim(t *testing.T) {
-	s, err := Apply(State{Format: FourthRelease}, claimCommand("t", "h2", "k", 0))
+	s, err := Apply(State{Format: Release101}, claimCommand("t", "h2", "k", 0))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func TestClaim(t *testing.T) {
 }
 
 func TestClaimsAreBounded(t *testing.T) {
-	s := State{Format: FourthRelease}
+	s := State{Format: Release101}
 	for i := range maxClaims + 1 {
 		var err error
 		if s, err = Apply(s, claimCommand(fmt.Sprint(i), "h", "k", 0)); (err == nil) != (i < maxClaims) {

@@ -202,14 +202,14 @@ type Command struct {
 	InPlace   bool          `json:"in_place,omitempty"`
 	Off       bool          `json:"off,omitempty"`
 	Format    int           `json:"format,omitempty"`
-	// The following fields require SecondRelease.
+	// The following fields require Release020.
 	// Silent is the time since the old primary last responded (KindBegin), or since writes last succeeded
 	// (KindOutage).
 	Silent time.Duration `json:"silent,omitempty"`
 	Lost   *Loss         `json:"lost,omitempty"`
 	Logs   []KnownLog    `json:"logs,omitempty"`
-	// The following fields require ThirdRelease.
-	// Problem is the kind of problem for KindTrouble and KindFault. Up to SecondRelease it is zero, and
+	// The following fields require Release100.
+	// Problem is the kind of problem for KindTrouble and KindFault. Up to Release020 it is zero, and
 	// Reason holds the whole text of the problem.
 	Problem    ProblemKind `json:"problem,omitempty"`
 	Switchover bool        `json:"switchover,omitempty"` // KindSetStatus: the server was stopped for a switchover
@@ -219,7 +219,7 @@ type Command struct {
 	// that is to be promoted.
 	Chosen *Chosen     `json:"chosen,omitempty"`
 	Disk   *DiskChange `json:"disk,omitempty"` // used by KindDisk
-	// The following fields require FourthRelease.
+	// The following fields require Release101.
 	SQLState string   `json:"sqlstate,omitempty"` // used by KindOutage
 	Due      []string `json:"due,omitempty"`      // used by KindRestart, KindReversed, KindForgetSlots and KindDowngrade
 	// Forced is set in a KindAdvance to PhaseDrain if the old primary cannot write its files, so that no
@@ -235,7 +235,7 @@ type Command struct {
 	Host     *Host         `json:"host,omitempty"`     // used by KindHost
 	Outbox   *OutboxChange `json:"outbox,omitempty"`   // used by KindOutbox
 	Claim    *Claim        `json:"claim,omitempty"`    // used by KindClaim
-	// The following fields require FifthRelease.
+	// The following fields require Release110.
 	Marks   *Marks    `json:"marks,omitempty"`   // used by KindMarks
 	Shared  *Shared   `json:"shared,omitempty"`  // used by KindShare
 	Logical *Logical  `json:"logical,omitempty"` // used by KindLogical
@@ -244,12 +244,12 @@ type Command struct {
 	// Cause takes the place of Reason. The kinds that record an error message ignore it: KindFault,
 	// KindRecoverFailed, and KindRestartStandby with Off. See Command.For.
 	Cause *cause.Cause `json:"cause,omitempty"`
-	// The following fields require SixthRelease.
+	// The following fields require Release120.
 	FromPrimary bool              `json:"from_primary,omitempty"` // used by KindRecover
 	Sites       map[string]string `json:"sites,omitempty"`        // used by KindSites
 }
 
-// For returns the command in the form that s can store. Below FifthRelease, that replaces Cause with its sentence.
+// For returns the command in the form that s can store. Below Release110, that replaces Cause with its sentence.
 func (c Command) For(s *State) Command {
 	if c.Cause != nil {
 		c.Reason, c.Cause = s.stored(c.Cause)
@@ -259,7 +259,7 @@ func (c Command) For(s *State) Command {
 
 // stored returns either the text or the code with which s stores a cause.
 func (s *State) stored(c *cause.Cause) (string, *cause.Cause) {
-	if s.Format < FifthRelease || c.Is(cause.Quoted) || s.Format < SixthRelease && c.Is(cause.CertificateRejected) {
+	if s.Format < Release110 || c.Is(cause.Quoted) || s.Format < Release120 && c.Is(cause.CertificateRejected) {
 		return c.Sentence(), nil
 	}
 	return "", c
@@ -272,22 +272,22 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 func (c Command) requiredFormat() int {
 	switch {
 	case c.Sites != nil, c.Chosen != nil && c.Chosen.Rule.OtherSite, c.CatchUp != nil && c.CatchUp.Near:
-		return SixthRelease
+		return Release120
 	case c.Kind >= KindDowngrade, c.FromPrimary, c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits, cause.NoneUpgraded, cause.OnlyUpgraded),
 		c.Cause.Is(cause.CertificateRejected), c.Upgrade != nil && (c.Upgrade.Shared != nil || c.Upgrade.Crashed || c.Upgrade.Link != ""):
-		return SixthRelease
+		return Release120
 	case c.Kind >= KindMarks, c.Cause != nil, c.Shared != nil, c.Logical != nil, c.Slots != nil, c.Upgrade != nil,
 		c.Kind == KindClearPrimary && c.Override:
-		return FifthRelease
-	case c.Kind >= KindOutage, c.Forced, c.Override, c.Kind == KindMarkRebuild && c.Off, slices.Contains(fourthReleaseProblems, c.Problem),
+		return Release110
+	case c.Kind >= KindOutage, c.Forced, c.Override, c.Kind == KindMarkRebuild && c.Off, slices.Contains(release101Problems, c.Problem),
 		slices.ContainsFunc(c.Backends, func(s Spec) bool { return s.Preference != Preference{} }):
-		return FourthRelease
+		return Release101
 	case c.Kind >= KindSessionsEnded, c.Kind == KindLoss && c.Lost == nil && c.Reason != "",
 		c.Problem != ProblemUnknown, c.Switchover, c.Renew, !c.Until.IsZero(), c.Chosen != nil,
 		slices.ContainsFunc(c.Backends, func(s Spec) bool { return s.Storage != "" }):
-		return ThirdRelease
+		return Release100
 	case c.Kind == KindTrouble || c.Kind == KindLoss || c.Kind == KindFault:
-		return SecondRelease
+		return Release020
 	}
 	return 0
 }
@@ -476,7 +476,7 @@ func DecodeCommand(data []byte) (Command, error) {
 // EncodeState encodes s for a Raft snapshot.
 func EncodeState(s State) ([]byte, error) {
 	var value any = s
-	if s.Format <= SecondRelease {
+	if s.Format <= Release020 {
 		value = newLegacyState(s)
 	}
 	data, err := json.Marshal(value)
@@ -502,7 +502,7 @@ func DecodeState(data []byte) (State, error) {
 	}
 	var s State
 	into, old := any(&s), legacyState{}
-	if level.Format <= SecondRelease {
+	if level.Format <= Release020 {
 		into = &old
 	}
 	if err := decode(data, into); err != nil {

@@ -300,7 +300,7 @@ const (
 
 // MovesAfterCrashes reports whether the primary would be moved to the other DRBD host if it crashed twice.
 func (s *State) MovesAfterCrashes(now time.Time) bool {
-	if s.Format < FourthRelease || s.FailoverOff || !s.OnDisk(s.Primary) {
+	if s.Format < Release101 || s.FailoverOff || !s.OnDisk(s.Primary) {
 		return false
 	}
 	other := s.Backend(s.Disk.Other(s.Primary))

@@ -315,7 +315,7 @@ func TestMovesAfterCrashes(t *testing.T) {
 		"the other disk is behind":     {func(s *State) { s.Disk.Current = []string{"h1"} }, false},
 		"the other host is out":        {func(s *State) { s.Backends[1].Status = StatusDetached }, false},
 		"failover is off":              {func(s *State) { s.FailoverOff = true }, false},
-		"an older member may lead":     {func(s *State) { s.Format = ThirdRelease }, false},
+		"an older member may lead":     {func(s *State) { s.Format = Release100 }, false},
 		"crashes have just moved it":   {moved(time.Minute), false},
 		"an older leader has moved it": {movedByOlderLeader, false},
 		"they did so long ago":         {moved(2 * time.Hour), true},

@@ -78,37 +78,37 @@ const (
 	EventLossAccepted    // an operator allows the backend to take over even if it lacks commits
 	EventDiskBehind      // the backend's DRBD disk no longer receives writes
 	EventDiskCurrent     // the backend's DRBD disk is up to date again
-	EventStandbyNames    // the standbys' application_names change; requires FourthRelease
-	EventRebuildCanceled // the backend is no longer marked for a rebuild; requires FourthRelease
-	EventTakeover        // a member continues without the members in Detail; requires FourthRelease
-	EventHostPublished   // a member has published its addresses and backends; requires FourthRelease
-	EventHostRemoved     // an operator has removed a member; requires FourthRelease
-	EventTokenUsed       // the host in Detail has claimed a join token; requires FourthRelease
+	EventStandbyNames    // the standbys' application_names change; requires Release101
+	EventRebuildCanceled // the backend is no longer marked for a rebuild; requires Release101
+	EventTakeover        // a member continues without the members in Detail; requires Release101
+	EventHostPublished   // a member has published its addresses and backends; requires Release101
+	EventHostRemoved     // an operator has removed a member; requires Release101
+	EventTokenUsed       // the host in Detail has claimed a join token; requires Release101
 
-	// The events of pgproxy restart require FourthRelease.
+	// The events of pgproxy restart require Release101.
 	EventRestartBegins
 	EventRestartEnded
 	EventNodeRestarting
 	EventNodeRestarted
 	EventNodeRestartFailed
 
-	// The events of the shared configuration require FifthRelease. They contain names, but never values.
+	// The events of the shared configuration require Release110. They contain names, but never values.
 	EventShared
 	EventSharedRestored
 	EventSettingReversed
 
-	// The events of logical slots require FifthRelease.
+	// The events of logical slots require Release110.
 	EventSlots
 	EventSlotLost
 	EventSlotForgotten
 
-	// The events of a major upgrade require FifthRelease.
+	// The events of a major upgrade require Release110.
 	EventUpgradeBegins
 	EventUpgradeStep
 	EventUpgradeEnded // the upgrade was given up before the primary stopped, or the primary did not start again
 	EventUpgraded     // the new version is committed
 
-	EventSite // the member in Backend is now at the site in Detail; requires SixthRelease
+	EventSite // the member in Backend is now at the site in Detail; requires Release120
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.

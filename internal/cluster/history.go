@@ -65,14 +65,14 @@ func (s *State) acceptsWrites() bool {
 // recordChange compares the new State with the previous one. It starts an Interruption when writes stop, and
 // adds a Change when they resume or the primary changes.
 func (e *edit) recordChange(before *State, c Command) {
-	if e.Format < SecondRelease {
+	if e.Format < Release020 {
 		return
 	}
 	if was, is := before.acceptsWrites(), e.acceptsWrites(); was && !is {
 		i := Interruption{Since: e.at.Add(-c.Silent), Reason: c.Reason, Cause: c.Cause}
 		if o := e.Operation; o != nil {
 			i.Kind, i.Reason, i.Cause = o.Kind, o.Reason, o.Cause
-		} else if old := before.Backend(before.Primary); old.Status == StatusDown && old.Since.Before(i.Since) && e.Format >= FourthRelease {
+		} else if old := before.Backend(before.Primary); old.Status == StatusDown && old.Since.Before(i.Since) && e.Format >= Release101 {
 			// Writes stopped when the primary went down, and not when it returned as a standby.
 			i.Since = old.Since
 		}
@@ -86,7 +86,7 @@ func (e *edit) recordChange(before *State, c Command) {
 	change := Change{At: e.at, From: before.LastPrimary(), To: e.Primary, Timeline: e.Timeline}
 	if i := e.Interruption; i != nil {
 		change.Kind, change.Reason, change.Cause, change.NoWrites = i.Kind, i.Reason, i.Cause, max(e.at.Sub(i.Since), 0)
-	} else if old := before.Backend(before.Primary); old != nil && old.Status == StatusDown && e.Format >= ThirdRelease {
+	} else if old := before.Backend(before.Primary); old != nil && old.Status == StatusDown && e.Format >= Release100 {
 		// Another tool has promoted the new primary, so no Interruption was recorded. Count from the time
 		// when the old primary went down.
 		change.NoWrites = e.at.Sub(old.Since)
@@ -98,7 +98,7 @@ func (e *edit) recordChange(before *State, c Command) {
 		change.Upgrade = new(*e.Upgrade)
 		change.Upgrade.Old = nil // The settings may be large or secret.
 	}
-	replaced := c.Override && (before.SystemID != e.SystemID || before.Timeline > e.Timeline) || c.Renew && e.Format >= FifthRelease
+	replaced := c.Override && (before.SystemID != e.SystemID || before.Timeline > e.Timeline) || c.Renew && e.Format >= Release110
 	if replaced && change.From != "" {
 		change.Unknown, change.UnknownCause = e.stored(&cause.Cause{Code: cause.DataReplaced, Backend: change.To})
 	} else if e.Forsaken(change.From) {

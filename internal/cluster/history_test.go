@@ -8,7 +8,7 @@ import (
 // TestChangeCountsFromPrimaryDown checks that the time without writes includes the time for which the primary
 // was down before it returned as a standby. Older format levels must keep their result.
 func TestChangeCountsFromPrimaryDown(t *testing.T) {
-	for format, want := range map[int]time.Duration{ThirdRelease: time.Second, FourthRelease: 11 * time.Second} {
+	for format, want := range map[int]time.Duration{Release100: time.Second, Release101: 11 * time.Second} {
 		s, at := State{Format: format}, func(seconds int64) time.Time { return time.Unix(seconds, 0) }
 		for _, c := range []Command{
 			{Kind: KindConfigure, At: at(1), Backends: []Spec{{Name: "h1", Address: "h1:5432"}}},

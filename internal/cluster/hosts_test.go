@@ -7,7 +7,7 @@ import (
 )
 
 func TestSetHost(t *testing.T) {
-	s := State{Format: FourthRelease, Former: "db1", Backends: []Backend{{Name: "db1", Agent: "h1"}}}
+	s := State{Format: Release101, Former: "db1", Backends: []Backend{{Name: "db1", Agent: "h1"}}}
 	step := func(h Host, renew bool, wantErr string) {
 		t.Helper()
 		next, err := Apply(s, Command{Kind: KindHost, Host: &h, Renew: renew})

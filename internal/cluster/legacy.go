@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// Up to SecondRelease, a State stores each event as text, and at most one problem for each backend, also as
-// text. This file reads and writes that encoding, which is used until all members support ThirdRelease.
+// Up to Release020, a State stores each event as text, and at most one problem for each backend, also as
+// text. This file reads and writes that encoding, which is used until all members support Release100.
 
-// legacyState is the JSON form of a State up to SecondRelease. Its fields shadow the fields of State that
+// legacyState is the JSON form of a State up to Release020. Its fields shadow the fields of State that
 // have the same name.
 type legacyState struct {
 	State
@@ -33,7 +33,7 @@ type legacyEvent struct {
 	Text    string    `json:"text"`
 }
 
-// LegacyText returns the text that stands for the problem in a State or Command up to SecondRelease.
+// LegacyText returns the text that stands for the problem in a State or Command up to Release020.
 func (p Problem) LegacyText() string { return legacyWording.problemText(p.Kind, p.Detail) }
 
 func newLegacyState(s State) legacyState {
@@ -88,7 +88,7 @@ func fileErrors(events []Event) (all []Problem) {
 	return all
 }
 
-// leaveLegacy prepares the events and problems for ThirdRelease, which stores them in structured form. It
+// leaveLegacy prepares the events and problems for Release100, which stores them in structured form. It
 // converts them to text and back, so that a member that applied the commands and a member that restored a
 // snapshot get the same State.
 func (e *edit) leaveLegacy() {
@@ -115,7 +115,7 @@ func (e *edit) setLegacyProblem(b *Backend, text string) {
 	}
 }
 
-// parseLegacyProblem converts a problem from the text form that is used up to SecondRelease into a Problem.
+// parseLegacyProblem converts a problem from the text form that is used up to Release020 into a Problem.
 // An unknown text becomes ProblemSlow.
 func parseLegacyProblem(backend, text string, since time.Time) Problem {
 	p := Problem{Kind: ProblemSlow, Backend: backend, Detail: text, Since: since}

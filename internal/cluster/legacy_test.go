@@ -95,7 +95,7 @@ func TestParseEvent(t *testing.T) {
 	}
 }
 
-// TestLegacyTextsAreWrittenAndRead checks that a State up to SecondRelease is encoded with the texts of that release, and that
+// TestLegacyTextsAreWrittenAndRead checks that a State up to Release020 is encoded with the texts of that release, and that
 // these texts are decoded to the same events and problems.
 func TestLegacyTextsAreWrittenAndRead(t *testing.T) {
 	for text, event := range map[string]Event{
@@ -112,7 +112,7 @@ func TestLegacyTextsAreWrittenAndRead(t *testing.T) {
 		"it does not stream from h2; its log says why": {Kind: EventTrouble, Problem: ProblemNotStreaming, Detail: "h2"},
 		"nobody takes its place: x":                    {Kind: EventTrouble, Problem: ProblemNotReplaced, Detail: "nobody takes its place: x"},
 	} {
-		s := State{Format: SecondRelease, Backends: []Backend{{Name: "h1"}}, Events: []Event{event}}
+		s := State{Format: Release020, Backends: []Backend{{Name: "h1"}}, Events: []Event{event}}
 		want := []string{`"text":"` + text + `"`}
 		if event.Kind == EventTrouble {
 			s.Problems = []Problem{{Kind: event.Problem, Backend: "h1", Detail: event.Detail}}

@@ -2,11 +2,11 @@ package cluster
 
 import "cmp"
 
-// The texts in this file are part of the State's encoding up to SecondRelease, and Apply depends on them. Never reword them:
+// The texts in this file are part of the State's encoding up to Release020, and Apply depends on them. Never reword them:
 // members of different versions would derive different states from the same Raft log. The texts that operators see are in
 // event.go and problem.go.
 
-// legacyWording is the wording in which a State up to SecondRelease stores its events and problems.
+// legacyWording is the wording in which a State up to Release020 stores its events and problems.
 var legacyWording = wording{
 	event:    func(k EventKind) string { return legacyEventTexts[k] },
 	problem:  func(k ProblemKind) string { return legacyProblemTexts[k] },

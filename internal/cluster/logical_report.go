@@ -92,7 +92,7 @@ func (all Reports) SlotCopies(s *State, slots []SlotState) (found []SlotCopies) 
 			switch own := all.logical(b).Valid(slot.Name); {
 			case b.Name == s.LastPrimary():
 			case s.Shares(s.LastPrimary(), b.Name),
-				own != nil && (record.Mode == SlotsOff || own.Synced && (s.Format < FifthRelease || recorded.Held && record.Holds(b.Name))):
+				own != nil && (record.Mode == SlotsOff || own.Synced && (s.Format < Release110 || recorded.Held && record.Holds(b.Name))):
 				c.Ready = append(c.Ready, b.Name)
 			case c.Protected && s.UpStandby(b.Name) != nil && b.Agent != "" && b.Preference.Promotable():
 				c.Missing = append(c.Missing, b.Name)

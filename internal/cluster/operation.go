@@ -171,6 +171,6 @@ type Recovery struct {
 	// the rebuilt server works (S9).
 	InPlace bool   `json:"in_place,omitempty"`
 	Failed  string `json:"failed,omitempty"` // reason why the last attempt failed; empty if none has failed
-	// FromPrimary is true if the agent must use pg_basebackup, even if it has another way. It requires SixthRelease.
+	// FromPrimary is true if the agent must use pg_basebackup, even if it has another way. It requires Release120.
 	FromPrimary bool `json:"from_primary,omitempty"`
 }

@@ -91,7 +91,7 @@ func (e *edit) recordOutage(o *Outage, unknown *cause.Cause) {
 	if last.From == last.To && last.Kind == OperationUnknown {
 		last.Reason, last.Cause = e.stored(o.first())
 	}
-	if last.From == last.To && last.Lost != nil && unknown != nil && e.Format >= FifthRelease {
+	if last.From == last.To && last.Lost != nil && unknown != nil && e.Format >= Release110 {
 		last.Lost = nil
 		last.Unknown, last.UnknownCause = e.stored(unknown)
 	}

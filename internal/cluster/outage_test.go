@@ -53,7 +53,7 @@ func TestOutageInHistory(t *testing.T) {
 }
 
 func TestOutageNeedsAllMembersUpgraded(t *testing.T) {
-	s := State{Format: ThirdRelease, Primary: "h1", Backends: []Backend{{Name: "h1"}}}
+	s := State{Format: Release100, Primary: "h1", Backends: []Backend{{Name: "h1"}}}
 	if next, err := Apply(s, Command{Kind: KindOutage}); err == nil {
 		t.Errorf("level 7 has recorded %+v", next.Outage)
 	}

@@ -6,7 +6,7 @@ import "errors"
 const DefaultPriority = 1
 
 // Preference holds the operator's preferences for the roles of a backend. The zero value stands for the
-// defaults, and any other value requires FourthRelease.
+// defaults, and any other value requires Release101.
 type Preference struct {
 	Rank  int  `json:"rank,omitempty"`  // failover_priority minus DefaultPriority
 	Async bool `json:"async,omitempty"` // the configuration has synchronous: false
@@ -31,7 +31,7 @@ type CatchUp struct {
 	// Optional is true if Backend already has every synchronous commit.
 	Optional bool `json:"optional,omitempty"`
 	// Limited is true if Backend is preferred only because its host matches the databases, or because it is Near. The
-	// failover then continues without it after a time limit. It requires SixthRelease.
+	// failover then continues without it after a time limit. It requires Release120.
 	Limited bool `json:"limited,omitempty"`
 	// Near is true if Backend is preferred because it is at the old primary's site. It is set only with Limited.
 	Near bool `json:"near,omitempty"`

@@ -127,8 +127,8 @@ var problemForms = []struct{ name, text string }{
 	ProblemDetached:           {"detached", "the server is detached, so it gets no queries and cannot be promoted: pgproxy attach %s"},
 }
 
-// fourthReleaseProblems are the kinds that releases before FourthRelease cannot decode.
-var fourthReleaseProblems = []ProblemKind{
+// release101Problems are the kinds that releases before Release101 cannot decode.
+var release101Problems = []ProblemKind{
 	ProblemImpostor, ProblemGuaranteeVoid, ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine,
 	ProblemNotAdopted, ProblemStrictSuspended, ProblemNoAuthQuery,
 	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled,
@@ -326,7 +326,7 @@ func (s *State) Problem(backend string) *Problem {
 // Fault returns the detail of a member's problem of the given kind, or "" if the member has no such problem.
 func (s *State) Fault(member string, kind ProblemKind) string {
 	all := s.Problems
-	if s.Format < ThirdRelease {
+	if s.Format < Release100 {
 		all = fileErrors(s.Events)
 	}
 	for _, p := range all {

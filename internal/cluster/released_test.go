@@ -17,10 +17,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
-// addedInSixthRelease lists the fields and values that level 9 lacks, in the form of testdata/released/9.txt. Add a
+// addedInRelease120 lists the fields and values that level 9 lacks, in the form of testdata/released/9.txt. Add a
 // line only after you have made sure that no member writes the field or value while State.Format is below
-// SixthRelease: Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
-var addedInSixthRelease = []string{
+// Release120: Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
+var addedInRelease120 = []string{
 	"cluster.State sites,omitempty map[string]string",
 	"cluster.Command sites,omitempty map[string]string",
 	"cluster.SyncRule other_site,omitempty bool",
@@ -59,31 +59,31 @@ func TestLevel9IsFrozen(t *testing.T) {
 	released, current := level9(t), make(map[string]bool)
 	describe(t, reflect.TypeFor[State](), current)
 	describe(t, reflect.TypeFor[Command](), current)
-	for _, line := range slices.Concat(released, addedInSixthRelease) {
+	for _, line := range slices.Concat(released, addedInRelease120) {
 		if !current[line] {
 			t.Errorf("the encoding lacks %q, want it kept, because stored data may have it", line)
 		}
 		delete(current, line)
 	}
 	for _, line := range slices.Sorted(maps.Keys(current)) {
-		t.Errorf("level 9 lacks %q, want it to require SixthRelease and to be listed in addedInSixthRelease", line)
+		t.Errorf("level 9 lacks %q, want it to require Release120 and to be listed in addedInRelease120", line)
 	}
 }
 
-// TestNewKindsNeedSixthRelease checks that no kind of command that level 9 lacks can enter the Raft log at that level.
-func TestNewKindsNeedSixthRelease(t *testing.T) {
+// TestNewKindsNeedRelease120 checks that no kind of command that level 9 lacks can enter the Raft log at that level.
+func TestNewKindsNeedRelease120(t *testing.T) {
 	released := level9(t)
 	for kind := KindUnknown + 1; int(kind) < len(kindNames); kind++ {
-		got := Command{Kind: kind}.Known(&State{Format: FifthRelease})
+		got := Command{Kind: kind}.Known(&State{Format: Release110})
 		if want := slices.Contains(released, "cluster.Kind = "+kind.String()); got != want {
 			t.Errorf("Known(%q) at level 9 = %t, want %t; see requiredFormat", kind, got, want)
 		}
 	}
 }
 
-// TestNewCauseNeedsSixthRelease checks that level 9 stores the text of a cause whose code it lacks.
-func TestNewCauseNeedsSixthRelease(t *testing.T) {
-	c, old := Command{Kind: KindOutage, Cause: &cause.Cause{Code: cause.CertificateRejected, Primary: "h1", Member: "h2"}}, &State{Format: FifthRelease}
+// TestNewCauseNeedsRelease120 checks that level 9 stores the text of a cause whose code it lacks.
+func TestNewCauseNeedsRelease120(t *testing.T) {
+	c, old := Command{Kind: KindOutage, Cause: &cause.Cause{Code: cause.CertificateRejected, Primary: "h1", Member: "h2"}}, &State{Format: Release110}
 	if got := c.For(old); c.Known(old) || !got.Known(old) || got.Reason != c.Cause.String() {
 		t.Errorf("at level 9, Known = %t and For = %+v, want false and the text %q", c.Known(old), got, c.Cause)
 	}

@@ -26,7 +26,7 @@ type Report struct {
 	// configuration file.
 	Config  string `json:"config,omitempty"`
 	Version string `json:"version,omitempty"` // pgproxy version of the member, for display
-	Managed bool   `json:"managed,omitempty"` // the member runs with failover.mode managed; never set before FourthRelease
+	Managed bool   `json:"managed,omitempty"` // the member runs with failover.mode managed; never set before Release101
 	// Keys holds the running values of the configuration keys that must be equal on all members.
 	Keys map[string]string `json:"keys,omitempty"`
 	// Compared holds the other keys that should be equal, and the client rules. It is nil for a witness and for a

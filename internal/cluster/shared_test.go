@@ -29,7 +29,7 @@ func TestShare(t *testing.T) {
 	if got, want := s.Events[len(s.Events)-1].Text(), "shared configuration changed (postgresql.a)"; got != want {
 		t.Errorf("the last event is %q, want %q", got, want)
 	}
-	if _, err := Apply(State{Format: FourthRelease}, Command{Kind: KindShare, Shared: &Shared{Revision: 1}}); err == nil {
+	if _, err := Apply(State{Format: Release101}, Command{Kind: KindShare, Shared: &Shared{Revision: 1}}); err == nil {
 		t.Error("a cluster with a member of an earlier release accepts the command, want an error")
 	}
 }

@@ -38,26 +38,26 @@ type Backend struct {
 // Command. A State keeps its level until every member can read a higher one, and a KindFormat command then
 // raises it.
 const (
-	// FirstRelease is the level of release 0.1.0.
-	FirstRelease = 2
-	// SecondRelease (0.2.0) adds the history of failovers (State.Changes and State.Interruption), the stored WAL
+	// Release010 is the level of release 0.1.0.
+	Release010 = 2
+	// Release020 (0.2.0) adds the history of failovers (State.Changes and State.Interruption), the stored WAL
 	// positions (State.Logs), and one problem for each backend.
-	SecondRelease = 6
-	// ThirdRelease (1.0.0) adds structured events and problems, managed synchronous standbys (State.Guarantee) and
+	Release020 = 6
+	// Release100 (1.0.0) adds structured events and problems, managed synchronous standbys (State.Guarantee) and
 	// DRBD (State.Disk).
-	ThirdRelease = 7
-	// FourthRelease (1.0.1) adds outages to State.Changes, and the kinds of problems that fourthReleaseProblems
+	Release100 = 7
+	// Release101 (1.0.1) adds outages to State.Changes, and the kinds of problems that release101Problems
 	// lists.
-	FourthRelease = 8
-	// FifthRelease is the level of release 1.1.0. It stores causes as codes instead of texts.
-	FifthRelease = 9
-	// SixthRelease is the level of release 1.2.0. Every new field, kind or value, and every change to the result
+	Release101 = 8
+	// Release110 is the level of release 1.1.0. It stores causes as codes instead of texts.
+	Release110 = 9
+	// Release120 is the level of release 1.2.0. Every new field, kind or value, and every change to the result
 	// of Apply, requires it, because the lower levels are released.
-	SixthRelease = 10
+	Release120 = 10
 	// Format is the highest format level that this version can read. Use it only to reject newer data and to
 	// report a member's level. To test whether a feature is available, compare with the constant of the
 	// release that introduced it, because Format grows with later releases.
-	Format = SixthRelease
+	Format = Release120
 )
 
 // State is the cluster state that Raft replicates. It is immutable. Apply returns a new State for every

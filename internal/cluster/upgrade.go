@@ -29,17 +29,17 @@ type Upgrade struct {
 	// files with the new version, and must never be started.
 	SetAside string `json:"set_aside,omitempty"`
 	// Shared is the revision of the shared configuration that the commit puts into effect. It is nil if the upgrade
-	// changes no shared setting, and after the commit or a rollback. It requires SixthRelease.
+	// changes no shared setting, and after the commit or a rollback. It requires Release120.
 	Shared *Shared `json:"shared,omitempty"`
 	// Crashed is true if a rollback has started the old primary after a crash, which empties unlogged tables. It requires
-	// SixthRelease.
+	// Release120.
 	Crashed bool `json:"crashed,omitempty"`
 	// Old is set from the commit until a standby is rebuilt. Downgraded is true, and Committed false again, once an
-	// operator has returned to that version. Both require SixthRelease.
+	// operator has returned to that version. Both require Release120.
 	Old        *OldVersion `json:"old,omitempty"`
 	Downgraded bool        `json:"downgraded,omitempty"`
 	// Link names the standby that is to keep its table files after the commit, until it has the new version. LinkMarked is
-	// true if it needed a rebuild even before the commit. Both require SixthRelease.
+	// true if it needed a rebuild even before the commit. Both require Release120.
 	Link       string `json:"link,omitempty"`
 	LinkMarked bool   `json:"link_marked,omitempty"`
 }
@@ -101,7 +101,7 @@ func (s *State) OnlyUpgraded(b *Backend, l *Local) bool {
 // still be committed.
 func (s *State) convertsSettings() bool {
 	u := s.Upgrading()
-	return s.Format >= SixthRelease && u != nil && !u.Committed && u.Failed == ""
+	return s.Format >= Release120 && u != nil && !u.Committed && u.Failed == ""
 }
 
 // checkUpgrade returns an error if c cannot begin an upgrade of the primary old.
@@ -169,7 +169,7 @@ func (e *edit) commitUpgrade(c Command) error {
 	o.Phase, o.Since, u.Committed = PhaseRestart, e.at, true
 	e.Operation, e.Upgrade = &o, &u
 	e.addEvent(Event{Kind: EventUpgraded, Backend: o.Old, Detail: fmt.Sprint(u.Version)})
-	if e.Format >= SixthRelease {
+	if e.Format >= Release120 {
 		u.Old = e.oldVersion(o.Target)
 	}
 	if b := e.Backend(u.Link); b != nil {

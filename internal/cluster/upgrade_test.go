@@ -13,7 +13,7 @@ type upgradeTest struct {
 }
 
 func newUpgradeTest(t *testing.T, shared map[string]string) *upgradeTest {
-	u := &upgradeTest{t, State{Epoch: 1, Format: SixthRelease, Primary: "h1", SystemID: 7, Timeline: 3, History: []Fork{{1, 10}, {2, 20}}, Shared: &Shared{Revision: 4, Values: shared}}}
+	u := &upgradeTest{t, State{Epoch: 1, Format: Release120, Primary: "h1", SystemID: 7, Timeline: 3, History: []Fork{{1, 10}, {2, 20}}, Shared: &Shared{Revision: 4, Values: shared}}}
 	for _, name := range []string{"h1", "h2", "h3"} {
 		u.Backends = append(u.Backends, Backend{Name: name, Agent: name, Status: StatusUp, Role: RoleStandby})
 	}
@@ -87,7 +87,7 @@ func TestUpgradeChangesSharedSettingsAtCommit(t *testing.T) {
 	if u.apply(change); u.try(begin) == nil {
 		t.Error("an upgrade begins with settings from an earlier revision, want an error")
 	}
-	if begin.Known(&State{Format: FifthRelease}) {
+	if begin.Known(&State{Format: Release110}) {
 		t.Error("level 9 accepts an upgrade with shared settings, want it refused")
 	}
 }

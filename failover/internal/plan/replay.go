@@ -121,7 +121,7 @@ func (v View) replayedBeyondFork() bool {
 // A restored server is kept from clients and failovers only by that record, and the record makes a fallback to
 // pg_basebackup an event.
 func (v View) askLeader(s Step) Step {
-	if v.State == nil || v.State.Format < cluster.SixthRelease || (v.State.Primary == "" || v.State.Operation != nil) && s.Action != ActionRebuild {
+	if v.State == nil || v.State.Format < cluster.Release120 || (v.State.Primary == "" || v.State.Operation != nil) && s.Action != ActionRebuild {
 		return s
 	}
 	ask := func(why string) Step {

@@ -154,7 +154,7 @@ func (m *member) reportFileProblems(ctx context.Context) error {
 // recordFault records a problem of this member in the cluster state, or clears it if detail is empty.
 func (s *stack) recordFault(ctx context.Context, kind cluster.ProblemKind, detail string) {
 	c := cluster.Command{Kind: cluster.KindFault, Member: s.member.cfg.Name, Reason: detail}
-	// Leave Problem empty for ProblemFileFaulty. Up to cluster.SecondRelease that was the only kind of problem in
+	// Leave Problem empty for ProblemFileFaulty. Up to cluster.Release020 that was the only kind of problem in
 	// this command, so the command did not name it.
 	if kind != cluster.ProblemFileFaulty {
 		c.Problem = kind

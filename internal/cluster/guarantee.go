@@ -13,7 +13,7 @@ type SyncRule struct {
 	Strict   bool       `json:"strict,omitempty"` // commits wait even if too few standbys are available
 	Method   SyncMethod `json:"method"`
 	Standbys int        `json:"standbys"` // number of standbys that must confirm a commit
-	// OtherSite is true if failover.synchronous_site is other. It requires SixthRelease.
+	// OtherSite is true if failover.synchronous_site is other. It requires Release120.
 	OtherSite bool `json:"other_site,omitempty"`
 }
 
@@ -35,7 +35,7 @@ type Guarantee struct {
 	// though it may lack acknowledged commits.
 	Accepted string `json:"accepted,omitempty"`
 	// Token is hashed into each standby's application_name to make the name unique (see StandbyName). It is
-	// empty before FourthRelease.
+	// empty before Release101.
 	Token string `json:"token,omitempty"`
 	// Tokens overrides Token for individual backends. A backend gets its own token, and thus a new
 	// application_name, after another replication client has used its name.
@@ -297,7 +297,7 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 	}
 	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
 	// A failover can also wait without failover.synchronous, for example because the standby has lost WAL.
-	waits := e.Format >= FifthRelease && slices.ContainsFunc(e.Problems, Problem{Kind: ProblemNotReplaced, Backend: e.LastPrimary()}.Same)
+	waits := e.Format >= Release110 && slices.ContainsFunc(e.Problems, Problem{Kind: ProblemNotReplaced, Backend: e.LastPrimary()}.Same)
 	switch {
 	case e.Guarantee == nil && !disk && b.Preference.Promotable() && !waits && !upgraded:
 		return errors.New("failover.synchronous is off; use pgproxy detach to give up a lost server")
