@@ -426,11 +426,7 @@ func (v validator) watchdog() {
 			v.fault("watchdog.listen", `this member has other_addresses, so it must listen on all addresses; use "*:%s"`, port)
 		}
 	}
-	v.duration("watchdog.heartbeat", w.Heartbeat, 50*time.Millisecond, 10*time.Second)
-	if w.LeaderLease != 0 {
-		v.duration("watchdog.leader_lease", w.LeaderLease, 20*time.Millisecond, w.Heartbeat)
-	}
-	v.duration("watchdog.lease", w.Lease, 200*time.Millisecond, time.Minute)
+	v.timers()
 	v.twoHosts()
 	if !isMember(v.Watchdog.Members, v.Name) {
 		v.fault("watchdog.members", "this member, %q, is not in the list", v.Name)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // Input holds everything that Decide uses: the cluster state, the members' reports and the leader's settings.
@@ -46,6 +47,11 @@ type Input struct {
 	// These durations are failover.restart_wait, failover.promote_wait, failover.stop_wait,
 	// failover.disk_wait, failover.hung_after and hold.drain.
 	RestartWait, PromoteWait, StopWait, DiskWait, HungAfter, Drain time.Duration
+}
+
+// timers returns the durations that follow from the leader's settings.
+func (in *Input) timers() timing.Timers {
+	return timing.New(timing.Settings{Lease: in.Lease, ProbeInterval: in.Interval, ProbeTimeout: in.Timeout, HungAfter: in.HungAfter, DiskWait: in.DiskWait})
 }
 
 // Decision is the result of Decide.

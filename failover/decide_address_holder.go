@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // assignAddresses assigns each virtual IP to a member that is fit to hold it (S8). A virtual IP for writes
@@ -89,7 +90,7 @@ func (p *pass) whyCannotHold(member, address string) string {
 		return member + " cannot add the virtual IP to its interface"
 	}
 	if a := p.state.Address(address); a != nil && a.Holder == member {
-		if since, why := cluster.Reports(p.in.Reports).Unreached(*a, p.in.Now); why != nil && p.in.Now.Sub(since) >= cluster.OutageAfter {
+		if since, why := cluster.Reports(p.in.Reports).Unreached(*a, p.in.Now); why != nil && p.in.Now.Sub(since) >= timing.OutageAfter {
 			return why.Sentence() // the move of a virtual IP stores its reason as text
 		}
 	}
@@ -125,7 +126,7 @@ func (p *pass) anyGatewayReached(address string) bool {
 // yet, and after a crash the others may not have.
 func (p *pass) cutFromPrimary(member string) bool {
 	b := p.state.Backend(p.state.Primary)
-	if b == nil || b.Status != cluster.StatusUp || p.timeInStatus(b) < p.in.maxProbeAge() {
+	if b == nil || b.Status != cluster.StatusUp || p.timeInStatus(b) < p.in.timers().ProbeExpiry() {
 		return false
 	}
 	l := p.views[b.Name]
@@ -139,7 +140,7 @@ func (p *pass) cutFromPrimary(member string) bool {
 	reported := own.at.Add(own.Age)
 	began, last := reported.Add(-own.Evidence.Unacknowledged), reported
 	// Require a lasting silence, so that a single lost packet does not move a virtual IP.
-	enough := own.Evidence.Unacknowledged >= goneAfter
+	enough := own.Evidence.Unacknowledged >= p.in.timers().PathLost()
 	if own.Refused {
 		began, last = reported.Add(-own.Evidence.Unanswered), own.at
 		enough = own.Failures > p.in.Retries

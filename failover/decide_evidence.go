@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // verdict is the conclusion drawn from the evidence about a backend.
@@ -32,33 +33,15 @@ func (f finding) down() bool {
 	return f.verdict == verdictDead || f.verdict == verdictLost || f.verdict == verdictHung
 }
 
-const (
-	// forever is the age of an event that has never occurred.
-	forever = time.Duration(math.MaxInt64)
-	// agentWait is how long the leader waits, after a server has begun to refuse connections, for its agent
-	// to report whether it crashed or was shut down. The wait is needed because the agent notices the stop no
-	// earlier than the members do.
-	agentWait = 300 * time.Millisecond
-	// hostWait is how long TCP packets must remain unacknowledged before a host counts as lost.
-	hostWait = time.Second
-	// noAgentWait is how long a server must be unresponsive before it counts as hung, if no agent can inspect
-	// its processes. The server may merely be slow.
-	noAgentWait = 30 * time.Second
-	// frozenExtra is added to failover.hung_after before a host counts as frozen. On a frozen host the kernel
-	// still acknowledges TCP packets, but neither PostgreSQL nor pgproxy responds.
-	frozenExtra = time.Second
-	// graceTime is the period after a promotion in which hung_after is multiplied by graceFactor. A new
-	// primary has cold caches and gets all clients at once.
-	graceTime   = time.Minute
-	graceFactor = 3
-)
+// forever is the age of an event that has never occurred.
+const forever = time.Duration(math.MaxInt64)
 
 // evidence holds everything that is known about a backend, with times given as ages on the leader's clock.
 // Missing information never counts against the backend. It only makes the leader wait longer.
 type evidence struct {
 	voters          int          // total number of voters, including those that do not report
 	views           []memberView // one view for each voter that reports
-	hungAfter       time.Duration
+	timers          timing.Timers
 	retries         int
 	sinceWALMessage time.Duration // time since a standby last received a message from the backend; forever if unknown
 	// sinceStandbyResponse is the longest time for which any standby has not responded to a probe. Such a
@@ -170,7 +153,7 @@ func refusedByTwo(e *evidence) finding {
 		case cluster.PostmasterStopping:
 			return finding{}
 		case cluster.PostmasterRunning:
-			if e.inspectionAge < first || first < agentWait {
+			if e.inspectionAge < first || first < e.timers.StopReport() {
 				return finding{}
 			}
 		case cluster.PostmasterGone, cluster.PostmasterKilled, cluster.PostmasterUnknown:
@@ -183,13 +166,10 @@ func refusedByTwo(e *evidence) finding {
 // voters, and no member or standby has heard from the server meanwhile. If a member runs on that host, it
 // must have stopped reporting too, and the cluster must have at least three voters.
 func hostLost(e *evidence) finding {
-	wait := hostWait
-	if e.agent == "" {
-		// Wait twice as long, because there is no member on the host whose silence could confirm the loss.
-		wait *= 2
-	} else if e.agentSilent == 0 || e.voters < 3 {
+	if e.agent != "" && (e.agentSilent == 0 || e.voters < 3) {
 		return finding{}
 	}
+	wait := e.timers.HostLost(e.agent != "")
 	cut := e.members(func(l *memberView) bool {
 		// A member of an older release cannot distinguish an unresponsive host from an unresponsive server.
 		return l.unacknowledged >= wait || l.olderRelease && !l.answers && !l.refused && l.unanswered >= wait
@@ -206,7 +186,7 @@ func hostLost(e *evidence) finding {
 // postmasterStopped returns verdictHung for a server if a signal such as SIGSTOP has suspended its postmaster
 // for hung_after. No login can succeed, even if existing sessions still work.
 func postmasterStopped(e *evidence) finding {
-	if e.local == nil || e.local.Processes == nil || e.local.Processes.Frozen < e.hungAfter {
+	if e.local == nil || e.local.Processes == nil || e.local.Processes.Frozen < e.timers.HungAfter() {
 		return finding{}
 	}
 	return finding{verdictHung, &cause.Cause{Code: cause.Suspended, Duration: round(e.local.Processes.Frozen)}}
@@ -216,9 +196,9 @@ func postmasterStopped(e *evidence) finding {
 // because of a firewall or a change of listen_addresses.
 func cutOff(e *evidence) finding {
 	cut := e.members(func(l *memberView) bool {
-		return !l.answers && (l.refused && l.unanswered >= e.hungAfter && l.probeAge < e.runningFor || l.unacknowledged >= e.hungAfter)
+		return !l.answers && (l.refused && l.unanswered >= e.timers.HungAfter() && l.probeAge < e.runningFor || l.unacknowledged >= e.timers.HungAfter())
 	})
-	if !e.majority(len(cut)) || e.answeredWithin(e.hungAfter) || e.local == nil || e.runningFor < e.hungAfter {
+	if !e.majority(len(cut)) || e.answeredWithin(e.timers.HungAfter()) || e.local == nil || e.runningFor < e.timers.HungAfter() {
 		return finding{} // a server that has just started may not have been probed yet
 	}
 	return finding{verdictDead, &cause.Cause{Code: cause.CutOff, Members: cut, Errors: e.errors()}}
@@ -239,26 +219,26 @@ func unansweredProbe(e *evidence) finding {
 	case l != nil && l.Postmaster == cluster.PostmasterStopping:
 		return finding{}
 	case l != nil && l.Processes != nil:
-		if answers(e.hungAfter) {
+		if answers(e.timers.HungAfter()) {
 			return finding{}
 		}
 		// A healthy process wakes up as soon as it receives a query, so one that stays idle is hung.
-		if l.Processes.Idle >= e.hungAfter {
+		if l.Processes.Idle >= e.timers.HungAfter() {
 			return unresponsive(verdictHung, cause.HungIdle)
 		}
 		return unresponsive(verdictSlow, cause.SlowBusy)
 	case l != nil && l.Postmaster == cluster.PostmasterUnknown && l.Server != cluster.ServerUnknown:
 		// An agent of an older release does not report what the processes are doing. An agent that could not
 		// inspect the server at all, for example for lack of file descriptors, is treated as absent.
-		if answers(e.hungAfter) || e.failures() <= e.retries {
+		if answers(e.timers.HungAfter()) || e.failures() <= e.retries {
 			return finding{}
 		}
 		return unresponsive(verdictHung, cause.Hung)
 	case e.hostFrozen(silence):
 		return unresponsive(verdictHung, cause.HostFrozen)
-	case !answers(noAgentWait):
+	case !answers(e.timers.HungWithoutAgent()):
 		return unresponsive(verdictHung, cause.HungWithoutAgent)
-	case !answers(e.hungAfter):
+	case !answers(e.timers.HungAfter()):
 		return unresponsive(verdictSlow, cause.Slow)
 	}
 	return finding{}
@@ -268,12 +248,12 @@ func unansweredProbe(e *evidence) finding {
 // majority, but the server does not respond. The member on that host must be silent too. If the server is the
 // primary, its standbys must have stopped receiving messages from it.
 func (e *evidence) hostFrozen(silence time.Duration) bool {
-	wait := e.hungAfter + frozenExtra
-	kernels := e.members(func(l *memberView) bool { return l.unanswered >= e.hungAfter && l.unacknowledged == 0 })
+	wait := e.timers.HostFrozen()
+	kernels := e.members(func(l *memberView) bool { return l.unanswered >= e.timers.HungAfter() && l.unacknowledged == 0 })
 	// A primary must also have stopped sending to its standbys. If they still hear from it, the server may
 	// just be slow while the pgproxy on its host has died.
-	unheard := !e.primary || e.sinceWALMessage != forever && e.sinceWALMessage-e.sinceStandbyResponse >= e.hungAfter
-	return silence >= wait && e.agentSilent >= e.hungAfter && unheard && e.majority(len(kernels))
+	unheard := !e.primary || e.sinceWALMessage != forever && e.sinceWALMessage-e.sinceStandbyResponse >= e.timers.HungAfter()
+	return silence >= wait && e.agentSilent >= e.timers.HungAfter() && unheard && e.majority(len(kernels))
 }
 
 // unansweredLogin judges a server whose existing sessions work but whose new logins get no response. A server
@@ -286,10 +266,10 @@ func unansweredLogin(e *evidence) finding {
 	if e.local != nil && e.local.Postmaster == cluster.PostmasterStopping {
 		return finding{}
 	}
-	if who := waits(noAgentWait); e.agent == "" && len(who) >= min(2, e.voters) {
+	if who := waits(e.timers.HungWithoutAgent()); e.agent == "" && len(who) >= min(2, e.voters) {
 		return finding{verdictHung, &cause.Cause{Code: cause.NoLoginsWithoutAgent, Members: who}}
 	}
-	if who := waits(e.hungAfter); len(who) > 0 {
+	if who := waits(e.timers.HungAfter()); len(who) > 0 {
 		return finding{verdictSlow, &cause.Cause{Code: cause.NoLogins, Members: who}}
 	}
 	return finding{}

@@ -9,9 +9,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// rejoinWait is how long a member may take to find a leader that was elected in its absence.
-const rejoinWait = 3 * time.Second
-
 // agentStartWait is how long an agent may take, in addition to restart_wait, before it restarts a stopped
 // server.
 const agentStartWait = 5 * time.Second
@@ -53,7 +50,7 @@ func (p *pass) diskHangs(old *cluster.Backend) bool {
 	if p.state.OnDisk(old.Name) {
 		return false
 	}
-	return l != nil && old.Name == p.state.Primary && p.in.DiskWait > 0 && l.DiskHangs >= p.in.DiskWait
+	return l != nil && old.Name == p.state.Primary && p.in.timers().DiskWait() > 0 && l.DiskHangs >= p.in.timers().DiskWait()
 }
 
 // sinceRestartAllowed returns the time since a failover was aborted in order to let the lost primary's agent
@@ -89,7 +86,7 @@ func (p *pass) resumesFromFence(old *cluster.Backend) bool {
 	r, reported := p.in.Reports[old.Agent]
 	if !reported {
 		o, ok := p.readyObservation(old)
-		return ok && o.Role == cluster.RoleStandby && p.in.Now.Sub(p.in.Since) < rejoinWait
+		return ok && o.Role == cluster.RoleStandby && p.in.Now.Sub(p.in.Since) < p.in.timers().Rejoin()
 	}
 	l := p.agentReport(old)
 	if l == nil || !l.Fenced || l.Server == cluster.ServerPrimary || r.Fault != "" {
@@ -145,7 +142,7 @@ func (p *pass) whyLost(old *cluster.Backend, demoted bool) *cause.Cause {
 	if !p.diskHangs(old) {
 		return p.whyUnusable(old)
 	}
-	return &cause.Cause{Code: cause.DiskHangs, Duration: p.in.DiskWait}
+	return &cause.Cause{Code: cause.DiskHangs, Duration: p.in.timers().DiskWait()}
 }
 
 // whyNoFailover returns the reason why the lost primary must not be replaced now, or nil if a failover can

@@ -40,7 +40,7 @@ func replaceRefusingPrimary(p *pass) {
 // superuser must get one too.
 func (p *pass) refusesLogins(b *cluster.Backend) bool {
 	l := p.agentReport(b)
-	if b.Name != p.state.Primary || !p.managed() || p.state.Format < cluster.Release120 || p.in.DiskWait == 0 || p.state.OnDisk(b.Name) ||
+	if b.Name != p.state.Primary || !p.managed() || p.state.Format < cluster.Release120 || p.in.timers().DiskWait() == 0 || p.state.OnDisk(b.Name) ||
 		l == nil || l.Server != cluster.ServerPrimary || !pgerrcode.IsSystemError(l.NewLogin) {
 		return false
 	}
@@ -52,7 +52,7 @@ func (p *pass) refusesLogins(b *cluster.Backend) bool {
 		}
 		f := r.Outcome.Failing()
 		if refused = f != nil && f.Backend == b.Name && f.Timeline == p.state.Timeline && f.Step == cluster.StepLogin && !f.Hangs &&
-			f.Probed >= p.in.DiskWait && pgerrcode.IsSystemError(f.SQLState); !refused {
+			f.Probed >= p.in.timers().DiskWait() && pgerrcode.IsSystemError(f.SQLState); !refused {
 			break
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 // detachWait is how long a failover waits for the reachable standbys to disconnect from the old primary and
 // report their final WAL positions. It then chooses among the standbys that have reported. The same delay
-// applies before a blocked failover, or a rebuild whose agent is unreachable, is recorded as a problem.
+// applies before a blocked failover is recorded as a problem.
 const detachWait = 3 * time.Second
 
 // stopOldWait is how long a failover waits for the agent of the lost primary to stop the server's remaining

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 const (
@@ -28,7 +29,7 @@ type writeGap struct {
 	sqlState string
 }
 
-// recordOutageStart records in the State that clients have been unable to write for cluster.OutageAfter. It
+// recordOutageStart records in the State that clients have been unable to write for timing.OutageAfter. It
 // relies on the members' write probes and on the availability of the virtual IPs, even if the cause is
 // unknown. It runs early in Decide, because a step that ends the outage also removes the evidence of its
 // cause.
@@ -38,7 +39,7 @@ func recordOutageStart(p *pass) {
 	}
 	if g, found := p.gapWithoutLeader(); found {
 		p.proposeOutage(g)
-	} else if g, failing, _ := p.writeStatus(); failing && p.in.Now.Sub(g.began) >= cluster.OutageAfter {
+	} else if g, failing, _ := p.writeStatus(); failing && p.in.Now.Sub(g.began) >= timing.OutageAfter {
 		p.proposeOutage(g)
 	}
 }
@@ -122,8 +123,8 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 	}
 	g = writeGap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState}
 	// The member's writes may have been failing before it got the virtual IP, when the clients of that
-	// address were not using it. Count at most cluster.OutageAfter of that earlier time.
-	if got := a.Since.Add(-cluster.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) {
+	// address were not using it. Count at most timing.OutageAfter of that earlier time.
+	if got := a.Since.Add(-timing.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) {
 		g.worked, g.began = got, got
 	}
 	return g, true
@@ -156,7 +157,7 @@ func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
 	if len(p.in.Voters) == 1 && len(p.state.Takeovers) == 0 {
 		g.cause = &cause.Cause{Code: cause.NotRunning}
 	}
-	return g, heard >= p.majority() && p.in.Since.Sub(g.worked) >= cluster.OutageAfter
+	return g, heard >= p.majority() && p.in.Since.Sub(g.worked) >= timing.OutageAfter
 }
 
 // causeOf returns the cause of a member's write failure, or nil if no evidence explains it.

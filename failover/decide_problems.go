@@ -165,7 +165,7 @@ func reportStuckRebuilds(p *pass) {
 			continue
 		}
 		why := b.Recovery.Failed
-		if b.Agent != "" && p.in.Now.Sub(p.in.goneAt(b.Agent)) >= detachWait {
+		if b.Agent != "" && p.in.agentGone(b.Agent) {
 			why = "the agent on its host does not report"
 		}
 		now := cluster.Problem{Kind: cluster.ProblemRecoveryWaits, Backend: b.Name, Detail: why}

@@ -46,7 +46,7 @@ func (p *pass) standbyRestartResult(r *cluster.Restart) (over bool, failed strin
 	case p.timeInStatus(b) >= standbyRestartWait:
 		return true, fmt.Sprintf("the server is not streaming after %v", standbyRestartWait)
 	case l == nil:
-		return p.in.Now.Sub(p.in.goneAt(b.Agent)) >= detachWait, "the agent on its host does not report"
+		return p.in.agentGone(b.Agent), "the agent on its host does not report"
 	case l.Restart.Request == r.Request && l.Restart.Failed != "":
 		return true, l.Restart.Failed
 	case l.Task != "":

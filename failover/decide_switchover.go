@@ -24,7 +24,7 @@ func finishCheckpointPhase(p *pass) {
 	// The members probe at different times, so they can disagree about a target that has just begun to stream.
 	disputed := ok && !seen.Streaming && slices.ContainsFunc(p.views[o.Target].probes, func(s *memberProbe) bool { return s.Streaming })
 	switch why := p.whyNoSwitchover(o, p.in.StopWait); {
-	case why != "" && disputed && !o.InPlace() && p.timeInPhase() < min(2*p.in.Interval, p.in.StopWait):
+	case why != "" && disputed && !o.InPlace() && p.timeInPhase() < min(p.in.timers().ProbeDispute(), p.in.StopWait):
 		p.wait("%s: not all members see %s streaming", o.Kind, o.Target)
 	case why != "":
 		p.end("%s", why)

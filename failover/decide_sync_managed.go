@@ -9,21 +9,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-const (
-	// disconnectedWait is how long a synchronous standby may be disconnected from the primary before commits
-	// stop waiting for it.
-	disconnectedWait = time.Second
-	// unreachedWait is how long a majority may fail to reach a synchronous standby before commits stop
-	// waiting for it. The primary itself needs a minute (wal_sender_timeout) to notice that the standby's
-	// host is lost.
-	unreachedWait = 3 * time.Second
-	// connectWait is how long standbys get to connect to a primary that was promoted or restarted.
-	connectWait = 3 * time.Second
-	// memberGoneWait is how long a standby keeps the synchronous role without its member. A restart of pgproxy
-	// takes less time.
-	memberGoneWait = 5 * time.Second
-)
-
 // manageSyncStandbys chooses the primary's synchronous standbys according to failover.synchronous. One
 // command records the choice, and a second command records that it is in effect. In between, a failover must
 // also consider the previous standbys (S5).
@@ -42,7 +27,7 @@ func manageSyncStandbys(p *pass) {
 	}
 	l := p.agentReport(primary)
 	if l == nil || l.Server != cluster.ServerPrimary || l.Timeline != p.state.Timeline || primary.Status != cluster.StatusUp ||
-		p.in.State.Timeline != p.state.Timeline || g == nil && len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < connectWait {
+		p.in.State.Timeline != p.state.Timeline || g == nil && len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < p.in.timers().StandbyConnect() {
 		// Change nothing now. Either the primary is not confirmed to be working and keeps its previous
 		// setting, or its standbys may still be connecting.
 		return
@@ -116,9 +101,9 @@ func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local)
 }
 
 // withoutMember reports whether the member on a standby's host does not report. The member of a synchronous standby
-// has memberGoneWait to return.
+// has some time to return.
 func (p *pass) withoutMember(b *cluster.Backend) bool {
-	return p.agentReport(b) == nil && (p.state.Guarantee.By(b.Name) == nil || p.in.Now.Sub(p.lastReport(b.Agent)) >= memberGoneWait)
+	return p.agentReport(b) == nil && (p.state.Guarantee.By(b.Name) == nil || p.in.Now.Sub(p.lastReport(b.Agent)) >= p.in.timers().SynchronousMemberGone())
 }
 
 func (p *pass) priority(backend string) int { return p.state.Backend(backend).Preference.Priority() }
@@ -217,13 +202,15 @@ func (p *pass) reached(b *cluster.Backend) bool { return len(p.views[b.Name].fai
 // reachable or was until very recently. Time that a new leader or a restarted agent has not observed does not
 // count against the standby.
 func (p *pass) staysSynchronous(b *cluster.Backend, streams bool) bool {
+	timers := p.in.timers()
 	gone, unreached := p.in.Known.Gone[b.Name], p.in.Known.Unreached[b.Name]
 	for _, at := range []time.Time{p.in.Known.Promoted, p.in.Known.Status[p.state.Primary]} {
 		if !gone.IsZero() {
-			gone = later(gone, at.Add(connectWait-disconnectedWait))
+			gone = later(gone, at.Add(timers.StandbyConnect()-timers.StandbyDisconnected()))
 		}
 	}
-	return (streams || gone.IsZero() || p.in.Now.Sub(gone) < disconnectedWait) && (p.reached(b) || unreached.IsZero() || p.in.Now.Sub(unreached) < unreachedWait)
+	return (streams || gone.IsZero() || p.in.Now.Sub(gone) < timers.StandbyDisconnected()) &&
+		(p.reached(b) || unreached.IsZero() || p.in.Now.Sub(unreached) < timers.StandbyUnreached())
 }
 
 func later(a, b time.Time) time.Time {

@@ -23,7 +23,7 @@ func (p *pass) tookOverFrom(standby, old string) bool {
 // hostOff returns verdictLost for a server that responds to no member after a takeover has continued without
 // its host. The takeover replaces the evidence of a majority.
 func hostOff(e *evidence) finding {
-	if !e.leftBehind || len(e.views) == 0 || len(e.failed()) < len(e.views) || e.answeredWithin(hostWait) {
+	if !e.leftBehind || len(e.views) == 0 || len(e.failed()) < len(e.views) || e.answeredWithin(e.timers.HostLost(true)) {
 		return finding{}
 	}
 	return finding{verdictLost, &cause.Cause{Code: cause.LeftBehind, Member: e.agent}}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // repeatWindow prevents repeated failovers. After a primary was replaced because it could not write or was
@@ -23,13 +24,13 @@ func (p *pass) whyUnusable(old *cluster.Backend) *cause.Cause {
 	if old.Name != p.state.Primary || p.state.OnDisk(old.Name) {
 		return nil
 	}
-	if why := p.whyCannotWrite(old, p.in.DiskWait); why != nil && p.in.DiskWait > 0 {
+	if why := p.whyCannotWrite(old, p.in.timers().DiskWait()); why != nil && p.in.timers().DiskWait() > 0 {
 		return &cause.Cause{Code: cause.CannotWrite, Inner: why}
 	}
 	if p.awaitsStandbyWithoutAgent(old) {
 		return &cause.Cause{Code: cause.CannotWrite, Inner: &cause.Cause{Code: cause.NoAgentForStandby}}
 	}
-	if cut := p.cutFromClients(old, p.evidence(old, nil).hungAfter); cut != nil {
+	if cut := p.cutFromClients(old, p.evidence(old, nil).timers.HungAfter()); cut != nil {
 		return &cause.Cause{Code: cause.Unreachable, Members: cut}
 	}
 	return nil
@@ -67,17 +68,17 @@ func (p *pass) whyCannotWrite(old *cluster.Backend, wait time.Duration) (why *ca
 // stay blocked. Whether a standby can be promoted safely is checked separately (S5).
 func (p *pass) awaitsStandbyWithoutAgent(old *cluster.Backend) bool {
 	waits := func(s *memberProbe) bool { return s.CommitWaits }
-	if p.state.Guarantee == nil || p.agentReport(old) != nil && p.memberError(old.Name) == "" || p.in.DiskWait == 0 || !slices.ContainsFunc(p.views[old.Name].probes, waits) {
+	if p.state.Guarantee == nil || p.agentReport(old) != nil && p.memberError(old.Name) == "" || p.in.timers().DiskWait() == 0 || !slices.ContainsFunc(p.views[old.Name].probes, waits) {
 		return false
 	}
 	stuck := false
 	for _, m := range p.members() {
 		r := p.in.Reports[m]
-		if r.CommittedAfter(p.in.Now.Add(-p.in.DiskWait)) && !r.Outcome.Assumed {
+		if r.CommittedAfter(p.in.Now.Add(-p.in.timers().DiskWait())) && !r.Outcome.Assumed {
 			return false
 		}
 		f := r.Outcome.Failing()
-		stuck = stuck || f != nil && p.available(m) && f.Backend == old.Name && f.Step == cluster.StepCommit && f.Stuck >= p.in.DiskWait
+		stuck = stuck || f != nil && p.available(m) && f.Backend == old.Name && f.Step == cluster.StepCommit && f.Stuck >= p.in.timers().DiskWait()
 	}
 	return stuck
 }
@@ -97,10 +98,10 @@ func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
 		// probe, for example if a library of its role is missing or the disk for temporary files is full. It
 		// therefore counts only if no client can write either.
 		return (f.Step != cluster.StepLogin || f.SQLState == pgerrcode.DiskFull) && !p.clientsWrite()
-	case f.Hangs && l.WriteHangs >= cluster.OutageAfter:
+	case f.Hangs && l.WriteHangs >= timing.OutageAfter:
 		return !p.clientsWrite()
 	case f.Hangs:
-		return f.Step != cluster.StepLogin && l.Server == cluster.ServerPrimary && l.WALStalled >= cluster.OutageAfter && (f.LSN == 0 || l.End < f.LSN)
+		return f.Step != cluster.StepLogin && l.Server == cluster.ServerPrimary && l.WALStalled >= timing.OutageAfter && (f.LSN == 0 || l.End < f.LSN)
 	}
 	// A server that keeps crashing and restarting because of a disk error rejects logins with "cannot connect
 	// now".
@@ -111,12 +112,12 @@ func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
 func (p *pass) clientsWrite() bool {
 	return slices.ContainsFunc(p.members(), func(m string) bool {
 		o := p.in.Reports[m].Outcome
-		return p.available(m) && o != nil && o.Wrote > 0 && o.Wrote < p.in.DiskWait
+		return p.available(m) && o != nil && o.Wrote > 0 && o.Wrote < p.in.timers().DiskWait()
 	})
 }
 
 func storageCause(l *cluster.Local, f *cluster.Failure) *cause.Cause {
-	if f.Hangs && !f.Storage && l.WriteHangs >= cluster.OutageAfter {
+	if f.Hangs && !f.Storage && l.WriteHangs >= timing.OutageAfter {
 		return &cause.Cause{Code: cause.DiskSilent}
 	}
 	if f.Hangs && !f.Storage {
@@ -270,7 +271,7 @@ func (p *pass) storageErrorWhileDown(old *cluster.Backend) string {
 // unfitAsPrimary reports whether a standby would be unusable as a primary, because it cannot write or a
 // majority does not reach it.
 func (p *pass) unfitAsPrimary(b *cluster.Backend, l *cluster.Local) bool {
-	return l.Storage != "" || l.DiskHangs >= cluster.OutageAfter || !p.reachedByMajority(b)
+	return l.Storage != "" || l.DiskHangs >= timing.OutageAfter || !p.reachedByMajority(b)
 }
 
 // aboutToBeReplaced reports whether the primary shows signs of being unusable and may soon be replaced. Its
@@ -285,17 +286,17 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	}
 	v := p.views[primary.Name]
 	// A new leader has not yet observed the primary for long enough to find it cut off from the clients.
-	if v.reached < p.majority() && p.evidence(primary, v.probes).runningFor < goneAfter {
+	if v.reached < p.majority() && p.evidence(primary, v.probes).runningFor < p.in.timers().PathLost() {
 		return true
 	}
 	// A leader on the primary's host may have lost a voter with the clients' network. It then cannot see that a
 	// majority reaches the standby, but the next leader will. With a long lease, that voter's probes expire while
 	// it still counts as present.
 	unheard := v.reached+len(v.failed) < len(p.in.Voters)
-	if unheard && p.standbysReachedBy(p.membersCutFrom(primary, goneAfter)) != nil {
+	if unheard && p.standbysReachedBy(p.membersCutFrom(primary, p.in.timers().PathLost())) != nil {
 		return true
 	}
-	return p.cutFromClients(primary, goneAfter) != nil || p.in.DiskWait > 0 && p.whyCannotWrite(primary, 0) != nil
+	return p.cutFromClients(primary, p.in.timers().PathLost()) != nil || p.in.timers().DiskWait() > 0 && p.whyCannotWrite(primary, 0) != nil
 }
 
 // storageFails reports whether the old primary of a switchover cannot write its files, and so cannot be

@@ -62,7 +62,7 @@ func finishConvertPhase(p *pass) {
 	}
 	var why string
 	switch {
-	case l == nil && min(p.in.Now.Sub(p.in.goneAt(old.Agent)), p.in.Now.Sub(p.in.Since)) >= detachWait:
+	case l == nil && p.in.agentGone(old.Agent) && p.in.Now.Sub(p.in.Since) >= p.in.timers().AgentGone():
 		why = "the agent of " + o.Old + " does not report"
 	case p.timeInPhase() >= limit+p.in.StopWait: // the agent normally enforces the limit itself
 		why = fmt.Sprintf("the conversion has not ended within %v", limit)
@@ -97,5 +97,5 @@ func (p *pass) awaitsFirstRebuild(b *cluster.Backend) bool {
 	}
 	first := p.state.Backend(old.Standby)
 	return first != nil && first.Rebuild && first.Status != cluster.StatusDetached && (first.Recovery == nil || first.Recovery.Failed == "") &&
-		p.in.Now.Sub(p.in.goneAt(first.Agent)) < detachWait
+		!p.in.agentGone(first.Agent)
 }

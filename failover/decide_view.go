@@ -22,36 +22,21 @@ type backendView struct {
 	probes  []*memberProbe
 }
 
-// maxProbeAge returns the age at which a probe result is outdated, because the member's next probe should
-// have finished and been reported by then.
-func (in *Input) maxProbeAge() time.Duration {
-	return in.Interval + in.Timeout + max(in.Timeout+time.Second/2, cluster.ReportInterval(in.Lease)+time.Second/4)
-}
-
 // present reports whether a member's last report is recent enough to consider the member reachable.
 func (in *Input) present(member string) bool { return in.Now.Before(in.goneAt(member)) }
 
-// goneAt returns the time at which a member counts as unreachable unless it reports again. A new leader waits
-// only briefly for first reports, because every member sends one as soon as it learns of the leader. That does
-// not suit a member at another site, whose new connection to the leader takes several long round trips.
+// goneAt returns the time at which a member counts as unreachable unless it reports again.
 func (in *Input) goneAt(member string) time.Time {
-	silence := max(goneAfter, in.Lease*7/10)
 	if r, ok := in.Reports[member]; ok {
-		return r.At.Add(silence)
+		return r.At.Add(in.timers().Absent())
 	}
-	if in.State.MemberSite(member) != in.State.MemberSite(in.Self) {
-		return in.Since.Add(silence)
-	}
-	return in.Since.Add(firstReportWait)
+	return in.Since.Add(in.timers().FirstReport(in.State.MemberSite(member) != in.State.MemberSite(in.Self)))
 }
 
-const (
-	// goneAfter is the minimum time without a report after which a member counts as unreachable. With the
-	// default lease of one second, a member has missed two reports by then.
-	goneAfter = 700 * time.Millisecond
-	// firstReportWait is how long a new leader waits for the first report of a member at its own site.
-	firstReportWait = 150 * time.Millisecond
-)
+// agentGone reports whether a member has been unreachable for so long that its agent's work counts as failed.
+func (in *Input) agentGone(member string) bool {
+	return in.Now.Sub(in.goneAt(member)) >= in.timers().AgentGone()
+}
 
 // mergeReports returns the merged view of each backend, by backend name.
 func (p *pass) mergeReports() map[string]*backendView {
@@ -120,7 +105,7 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 // (docs/dev/safety.md, S4).
 func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	e := &evidence{
-		voters: len(p.in.Voters), hungAfter: p.in.HungAfter, retries: p.in.Retries,
+		voters: len(p.in.Voters), timers: p.in.timers(), retries: p.in.Retries,
 		sinceWALMessage: p.sinceLastWALMessage(b), sinceStandbyResponse: p.sinceStandbysResponded(b), primary: b.Name == p.in.State.Primary, agent: b.Agent, local: p.agentReport(b),
 	}
 	if p.voter(b.Agent) && !p.in.present(b.Agent) {
@@ -128,9 +113,9 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	}
 	e.leftBehind = p.leftBehind(b)
 	_, met := p.in.Reports[b.Agent]
-	e.agentNotSeenYet = !met && p.voter(b.Agent) && p.in.Now.Sub(p.in.Since) < goneAfter
-	if b.Name == p.in.State.Primary && !p.in.Known.Promoted.IsZero() && p.in.Now.Sub(p.in.Known.Promoted) < graceTime {
-		e.hungAfter *= graceFactor
+	e.agentNotSeenYet = !met && p.voter(b.Agent) && p.in.Now.Sub(p.in.Since) < e.timers.FirstAgentReport()
+	if b.Name == p.in.State.Primary && !p.in.Known.Promoted.IsZero() {
+		e.timers = e.timers.AfterPromotion(p.in.Now.Sub(p.in.Known.Promoted))
 	}
 	if e.local != nil {
 		e.inspectionAge = p.in.Now.Sub(p.in.Reports[b.Agent].At) + e.local.Age
@@ -258,7 +243,7 @@ func (p *pass) memberProbes(b *cluster.Backend) []*memberProbe {
 		for i := range r.Probes {
 			s := &r.Probes[i]
 			at := r.At.Add(-s.Age)
-			if s.Backend == b.Name && s.Address == b.Address && p.in.Now.Sub(at) < p.in.maxProbeAge() {
+			if s.Backend == b.Name && s.Address == b.Address && p.in.Now.Sub(at) < p.in.timers().ProbeExpiry() {
 				all = append(all, &memberProbe{ProbeResult: *s, member: member, voter: p.voter(member), at: at})
 			}
 		}
@@ -305,7 +290,7 @@ func (p *pass) backendsToProbe() []string {
 // inspected its server since. Under load that standby may have much more WAL than it reported, and so be
 // wrongly judged too far behind for promotion.
 func (p *pass) standbyReportsStale(b *cluster.Backend) bool {
-	if b.Name != p.state.Primary || b.Status != cluster.StatusDown || p.timeInStatus(b) >= p.in.maxProbeAge() {
+	if b.Name != p.state.Primary || b.Status != cluster.StatusDown || p.timeInStatus(b) >= p.in.timers().ProbeExpiry() {
 		return false
 	}
 	return slices.ContainsFunc(p.activeBackends(), func(s *cluster.Backend) bool {
@@ -324,5 +309,5 @@ func (p *pass) agentJustSilent(b *cluster.Backend) bool {
 	if _, ok := p.in.Reports[b.Agent]; !ok {
 		since, gone = p.in.Since, true
 	}
-	return gone && p.in.Now.Sub(since) < p.in.maxProbeAge()
+	return gone && p.in.Now.Sub(since) < p.in.timers().ProbeExpiry()
 }

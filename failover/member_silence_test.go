@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // TestSilenceIsMeasuredInLeases checks that a longer lease lets a member be silent for longer before it
@@ -38,7 +39,7 @@ func TestProbeCountsUntilTheNextReport(t *testing.T) {
 	b := &state.Backends[0]
 	for _, lease := range []time.Duration{200 * time.Millisecond, time.Second, 4 * time.Second, time.Minute} {
 		for _, timeout := range []time.Duration{100 * time.Millisecond, time.Second} {
-			report := cluster.Reported{At: testStart.Add(-cluster.ReportInterval(lease))}
+			report := cluster.Reported{At: testStart.Add(-timing.New(timing.Settings{Lease: lease}).ReportInterval())}
 			report.Probes = []cluster.ProbeResult{{Backend: b.Name, Address: b.Address, Age: time.Second + timeout}}
 			p := pass{in: Input{
 				Now: testStart, State: &state, Lease: lease, Interval: time.Second, Timeout: timeout,
@@ -75,6 +76,7 @@ func TestLooksAgainWhenAMemberIsSilent(t *testing.T) {
 	for i := range state.Backends {
 		state.Backends[i].Agent = voters[i]
 	}
+	goneAfter := in.timers().Absent()
 	if got := in.recheckAfter(Decide(in)); got != goneAfter {
 		t.Fatalf("with all there it looks again after %v, want %v; %+v", got, goneAfter, Decide(in))
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // maxWait is the longest time that promote can be asked to wait for transactions.
@@ -439,7 +440,7 @@ func (s *Server) checkMove(ctx context.Context, o addressRequest) (string, error
 	return "", conflict("the configuration of %s does not contain the virtual IP %s", o.Member, address)
 }
 
-// reports fetches the members' reports from the leader and drops those older than staleAfter.
+// reports fetches the members' reports from the leader and drops those older than timing.IgnoredReport.
 func (d *Deps) reports(ctx context.Context) (map[string]cluster.Reported, error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
@@ -448,7 +449,7 @@ func (d *Deps) reports(ctx context.Context) (map[string]cluster.Reported, error)
 		return nil, httpErrorf(http.StatusServiceUnavailable, "fetch the members' reports from the leader: %v", err)
 	}
 	now := time.Now()
-	maps.DeleteFunc(reports, func(_ string, r cluster.Reported) bool { return now.Sub(r.At) > staleAfter })
+	maps.DeleteFunc(reports, func(_ string, r cluster.Reported) bool { return now.Sub(r.At) > timing.IgnoredReport })
 	return reports, nil
 }
 

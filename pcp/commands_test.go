@@ -10,6 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // commandFunc runs one command through a client.
@@ -306,8 +307,8 @@ func TestRefused(t *testing.T) {
 		{"add with another's address", nil, add("h5", "10.77.0.12:9000"), "10.77.0.12:9000 is the address of member h2"},
 		{"add what is refused", nil, add("refused", "10.77.0.17:9000"), "the command failed: it speaks another format"},
 		{"add without a quorum", lost, add("h5", "10.77.0.16:9000"), "h1 is not connected to a majority of the members; nothing was changed"},
-		{"move to one that has not reported of late", func(f *fixture) { f.age("h2", staleAfter) }, move("10.77.0.100", "h2"), "h2 is not connected to the leader"},
-		{"promote where the agent has not reported of late", func(f *fixture) { f.age("h2", staleAfter) }, promote("h2"), "the agent of h2 (member h2) does not report to the leader"},
+		{"move to one that has not reported of late", func(f *fixture) { f.age("h2", timing.IgnoredReport) }, move("10.77.0.100", "h2"), "h2 is not connected to the leader"},
+		{"promote where the agent has not reported of late", func(f *fixture) { f.age("h2", timing.IgnoredReport) }, promote("h2"), "the agent of h2 (member h2) does not report to the leader"},
 		{"remove who only stands in the file", func(f *fixture) { f.mu.status.Members[2].State = "not a member" }, remove("h3"), `unknown member "h3"; the members are h1, h2, w`},
 		{"remove nobody", nil, remove("h9"), `unknown member "h9"; the members are h1, h2, h3, w`},
 		{"remove the only one", func(f *fixture) { f.mu.status.Members = f.mu.status.Members[:1] }, remove("h1"), "cannot remove h1: it is the only member"},

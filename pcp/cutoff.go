@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // CutOffAfter is how long a member must have been without a lease from the leader before it reports that it
 // has lost contact with the majority. It is longer than a normal leader election, so that an election does
 // not trigger the report.
-const CutOffAfter = 2 * time.Second
+const CutOffAfter = timing.CutOffAfter
 
 // takeoverHint tells the operator of a member without a majority how to continue.
 const takeoverHint = "If the lost hosts are off, run pgproxy takeover here."

@@ -10,19 +10,18 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// reportWait is how long a command waits for an agent's report, for a connection to the majority, or for the
-// cluster state to catch up. These can be missing briefly, for example just after a leader election.
-const reportWait = 2 * time.Second
+// electionPoll is the time between two checks of a command that waits for an election.
+const electionPoll = 100 * time.Millisecond
 
-// outlastElection calls try until it returns true, or until a call that began after reportWait has failed. An
+// outlastElection calls try until it returns true, or until a call that began after Timers.ElectionWait has failed. An
 // earlier call may have spent all that time on a lost leader. The error is that of ctx.
-func outlastElection(ctx context.Context, try func() bool) error {
-	for late := time.Now().Add(reportWait); ctx.Err() == nil; {
+func (d *Deps) outlastElection(ctx context.Context, try func() bool) error {
+	for late := time.Now().Add(d.Timers.ElectionWait()); ctx.Err() == nil; {
 		if last := time.Now().After(late); try() || last {
 			break
 		}
 		select {
-		case <-time.After(reportWait / 20):
+		case <-time.After(electionPoll):
 		case <-ctx.Done():
 		}
 	}
@@ -33,7 +32,7 @@ func outlastElection(ctx context.Context, try func() bool) error {
 // command fails with a known outcome instead of timing out.
 func (s *Server) requireQuorum(ctx context.Context) error {
 	var w WatchdogStatus
-	err := outlastElection(ctx, func() bool {
+	err := s.deps.outlastElection(ctx, func() bool {
 		w = s.deps.Watchdog()
 		return w.Quorum && w.Leader != ""
 	})
@@ -58,22 +57,22 @@ func (d *Deps) awaitReports(ctx context.Context) (reports map[string]cluster.Rep
 		return err == nil
 	}
 	silent := func(m MemberStatus) bool { return m.State != stateNotMember && reports[m.Name].At.IsZero() }
-	canceled := outlastElection(ctx, fetch)
+	canceled := d.outlastElection(ctx, fetch)
 	if err == nil && fetches > 1 {
-		canceled = outlastElection(ctx, func() bool { return fetch() && !slices.ContainsFunc(d.Watchdog().Members, silent) })
+		canceled = d.outlastElection(ctx, func() bool { return fetch() && !slices.ContainsFunc(d.Watchdog().Members, silent) })
 	}
 	return reports, cmp.Or(canceled, err)
 }
 
 // awaitAgents returns an error unless each of the backends has an agent that reports to the leader within
-// reportWait.
+// Timers.ElectionWait.
 func (s *Server) awaitAgents(ctx context.Context, backends ...*cluster.Backend) (err error) {
 	for _, b := range backends {
 		if b.Agent == "" {
 			return conflict("%s has no agent", b.Name)
 		}
 	}
-	canceled := outlastElection(ctx, func() bool {
+	canceled := s.deps.outlastElection(ctx, func() bool {
 		var reports map[string]cluster.Reported
 		if reports, err = s.deps.reports(ctx); err != nil {
 			return false

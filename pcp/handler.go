@@ -121,12 +121,12 @@ func (s *Server) verbs() map[string]verb {
 	}
 }
 
-// awaitState wraps a command so that it first waits up to reportWait for this member's cluster state to be
+// awaitState wraps a command so that it first waits up to Timers.ElectionWait for this member's cluster state to be
 // current. A member that is still replaying its Raft log after startup, or that has lost contact with the
 // majority, would otherwise validate the command against a stale state.
 func (s *Server) awaitState(run verb) verb {
 	return func(ctx context.Context, r *request) error {
-		late := time.NewTimer(reportWait)
+		late := time.NewTimer(s.deps.Timers.ElectionWait())
 		defer late.Stop()
 		if err := s.awaitMajority(ctx, late.C); err != nil {
 			return err
@@ -146,7 +146,7 @@ func (s *Server) awaitState(run verb) verb {
 // connection less than commandTimeout ago, awaitMajority waits for the connection to come back, and gives up
 // when late fires. After a longer loss it fails immediately.
 func (s *Server) awaitMajority(ctx context.Context, late <-chan time.Time) error {
-	again := time.NewTicker(reportWait / 20)
+	again := time.NewTicker(electionPoll)
 	defer again.Stop()
 	for {
 		cut := s.deps.cutOff()

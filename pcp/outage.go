@@ -9,6 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // Outage describes since when and why clients cannot write.
@@ -43,7 +44,7 @@ func (d *Deps) failure() *cluster.Failure {
 	if d.Outcome == nil {
 		return nil
 	}
-	if f := d.Outcome().Failing(); f != nil && f.Began >= cluster.OutageAfter {
+	if f := d.Outcome().Failing(); f != nil && f.Began >= timing.OutageAfter {
 		return f
 	}
 	return nil

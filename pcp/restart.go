@@ -148,7 +148,7 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	if err := run.s.checkRestartable(state); err != nil {
 		return plan, err
 	}
-	wait := reportWait
+	wait := run.s.deps.Timers.ElectionWait()
 	if state.Restart != nil {
 		wait = settleWait
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/invite"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // These constants limit the resources that a client can use.
@@ -40,11 +41,9 @@ const (
 
 // These constants limit how long a request waits for the cluster.
 const (
-	commandTimeout = 10 * time.Second // timeout for a Raft command, a membership change or a reload
-	reportTimeout  = 2 * time.Second  // timeout for fetching reports or querying other members
-	promoteWait    = 10 * time.Minute // how long promote waits for the operation to succeed or fail
-	// staleAfter is the age at which a member's report is ignored.
-	staleAfter = 5 * cluster.MaxReportInterval
+	commandTimeout = timing.CommandTimeout // timeout for a Raft command, a membership change or a reload
+	reportTimeout  = 2 * time.Second       // timeout for fetching reports or querying other members
+	promoteWait    = 10 * time.Minute      // how long promote waits for the operation to succeed or fail
 )
 
 // reopenDelay is the delay between attempts to open a listener. A failure is not fatal, because pgproxy can
@@ -71,6 +70,8 @@ type Deps struct {
 	Managed bool
 	// Patroni is true if failover.mode is patroni. Commands that Patroni must carry out then name its command.
 	Patroni bool
+	// Timers determines how long commands wait for an election. The zero value suits the default configuration.
+	Timers timing.Timers
 
 	// Name is the name of the cluster.
 	Name string

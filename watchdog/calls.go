@@ -12,7 +12,6 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -200,55 +199,3 @@ func respond(rw http.ResponseWriter, status int, body any) {
 	rw.WriteHeader(status)
 	rw.Write(b.Bytes()) // a write error is ignored; the calling member detects a truncated response
 }
-
-// callLeader runs a request on the leader. If this member is the leader, it calls the function that is passed
-// as the last argument. Otherwise it sends the request q to the leader over the network.
-func callLeader[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
-	var answer A
-	if l := w.leader.Load(); l != nil {
-		return here(ctx, l)
-	}
-	to := w.leaderAddress()
-	switch n := w.node.Load(); {
-	case to == "":
-		return answer, ErrNoLeader
-	case strings.HasPrefix(string(to), n.id+"@"):
-		// Raft names this member as the leader, but its leadership is not ready yet or has just ended.
-		return answer, ErrNotLeader
-	}
-	err := w.caller.call(ctx, to, verb, q, &answer)
-	return answer, err
-}
-
-// callLeaderWithRetry is like callLeader, but retries for up to findLeaderTimeout while there is no leader to
-// handle the request.
-func callLeaderWithRetry[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
-	find := time.NewTimer(findLeaderTimeout)
-	defer find.Stop()
-	for {
-		changed := w.leaderChanged.Next()
-		answer, err := callLeader(ctx, w, verb, q, here)
-		if !errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrNotLeader) {
-			return answer, err
-		}
-		// ErrNoLeader and ErrNotLeader mean that the request was not carried out, so it is safe to retry. A
-		// follower that called a former leader learns of the new one soon.
-		retry := time.NewTimer(retryInterval)
-		select {
-		case <-ctx.Done():
-		case <-find.C:
-		case <-changed:
-			retry.Stop()
-			continue
-		case <-retry.C:
-			continue
-		}
-		retry.Stop()
-		return answer, err
-	}
-}
-
-const (
-	findLeaderTimeout = 3 * time.Second // enough for an election, with a margin
-	retryInterval     = 50 * time.Millisecond
-)

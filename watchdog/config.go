@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/takeover"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // Config is the `watchdog` section of the configuration. If Listen and Members are empty, the member is
@@ -70,20 +71,15 @@ func (m Member) Addresses() []string {
 // host step down needlessly.
 func Default() Config {
 	return Config{
-		Heartbeat: 200 * time.Millisecond, Lease: time.Second, Bootstrap: true,
+		Heartbeat: timing.DefaultHeartbeat, Lease: timing.DefaultLease, Bootstrap: true,
 		TwoHosts: TwoHostsWait, Fence: Fence{Delay: 5 * time.Second, Timeout: time.Minute},
 	}
 }
 
-// These are the allowed ranges of the timers. With shorter timers, scheduling delays would look like
-// failures. With longer ones, failover would be too slow to be useful.
-const (
-	minHeartbeat   = 50 * time.Millisecond
-	maxHeartbeat   = 10 * time.Second
-	minLeaderLease = 20 * time.Millisecond
-	minLease       = 200 * time.Millisecond
-	maxLease       = time.Minute
-)
+// timers returns the durations that follow from this section.
+func (c *Config) timers() timing.Timers {
+	return timing.New(timing.Settings{Heartbeat: c.Heartbeat, LeaderLease: c.LeaderLease, Lease: c.Lease})
+}
 
 // standalone reports whether the configuration has neither a listen address nor members.
 func (c *Config) standalone() bool { return c.Listen == "" && len(c.Members) == 0 }
@@ -117,14 +113,10 @@ func (c *Config) AfterReload(next *Config, self string) *Config {
 func (c *Config) Validate(self string) error {
 	var errs []error
 	addError := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
-	if c.Heartbeat < minHeartbeat || c.Heartbeat > maxHeartbeat {
-		addError("heartbeat: %v is not between %v and %v", c.Heartbeat, minHeartbeat, maxHeartbeat)
-	}
-	if c.LeaderLease != 0 && (c.LeaderLease < minLeaderLease || c.LeaderLease > c.Heartbeat) {
-		addError("leader_lease: %v is not between %v and heartbeat (%v)", c.LeaderLease, minLeaderLease, c.Heartbeat)
-	}
-	if c.Lease < minLease || c.Lease > maxLease {
-		addError("lease: %v is not between %v and %v", c.Lease, minLease, maxLease)
+	for _, r := range c.timers().Ranges() {
+		if !r.Holds() {
+			addError("%s: %v is not between %v and %v", r.Key, r.Value, r.Min, r.Max)
+		}
 	}
 	if c.standalone() {
 		return errors.Join(errs...)

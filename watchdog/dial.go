@@ -56,7 +56,7 @@ func (w *Watchdog) dialAny(ctx context.Context, member, hostport, protocol strin
 		var next <-chan time.Time
 		if len(ways) > 0 {
 			k := ways[0]
-			ways, next = ways[1:], time.After(min(maxDialDelay, w.cfg.Heartbeat/4))
+			ways, next = ways[1:], time.After(min(maxDialDelay, w.timers.Heartbeat()/4))
 			running++
 			go func() { // ends with ctx at the latest
 				c, err := w.connect(ctx, member, k.address, protocol, set(k))

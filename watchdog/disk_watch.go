@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 	bbolterrors "go.etcd.io/bbolt/errors"
 
-	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // ineligibleFor is how long a member does not stand for election after a write to its Raft log has failed.
@@ -55,8 +55,8 @@ func (d *diskWatch) observe(write func() error) error {
 	d.mu.Lock()
 	d.mu.began = time.Now()
 	d.mu.Unlock()
-	hangs := time.AfterFunc(cluster.OutageAfter, func() {
-		d.log.Error("watchdog: a write to data_dir is hanging", "data_dir", d.dir, "after", cluster.OutageAfter)
+	hangs := time.AfterFunc(timing.OutageAfter, func() {
+		d.log.Error("watchdog: a write to data_dir is hanging", "data_dir", d.dir, "after", timing.OutageAfter)
 	})
 	err := write()
 	hangs.Stop()
@@ -91,7 +91,7 @@ func causeOf(err error) string {
 }
 
 // DiskFault returns the reason why this member cannot store the Raft log, or "" if it can.
-func (w *Watchdog) DiskFault() string { return w.disk.fault(cluster.OutageAfter) }
+func (w *Watchdog) DiskFault() string { return w.disk.fault(timing.OutageAfter) }
 
 // fault is like DiskFault, with the given limit for a write in progress.
 func (d *diskWatch) fault(limit time.Duration) string {

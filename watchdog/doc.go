@@ -47,7 +47,7 @@
 //	serve                       incoming calls           the listener       Run returns
 //	followLeader                tracking the leader      Raft               ctx ends
 //	requestLeases               this member's lease      a timer, Nudge     ctx ends
-//	cancelOnNewLeader           aborting one request     leaderChanged      the request ends
+//	onNewLeader                 aborting one request     leaderChanged      the request ends
 //	followHosts                 the published hosts      the cluster state  ctx ends
 //	watchMembers                joining, member lists    a timer            ctx ends
 //	watchIdentities             takeovers of others      a timer            ctx ends

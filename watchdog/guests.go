@@ -255,5 +255,5 @@ func (l *leadership) activeNamesake(name, id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	h := l.mu.members[name]
-	return h != nil && h.id != id && time.Since(h.lastRequestAt) < l.w.cfg.Lease
+	return h != nil && h.id != id && time.Since(h.lastRequestAt) < l.w.timers.Disconnected()
 }

@@ -41,13 +41,13 @@ func (w *Watchdog) seekLeader(ctx context.Context) {
 	var returned time.Time // when away last ended
 	for {
 		changed := w.leaderChanged.Next()
-		again := time.After(w.cfg.Lease)
+		again := time.After(w.timers.Stranded())
 		// A member may receive the leader's heartbeats and still be unable to connect to the leader for a
 		// lease.
-		unleased := !w.LeaseEnd().IsZero() && time.Since(w.LeaseEnd()) >= w.cfg.Lease && w.DiskFault() == ""
+		unleased := !w.LeaseEnd().IsZero() && time.Since(w.LeaseEnd()) >= w.timers.Stranded() && w.DiskFault() == ""
 		led := w.leaderAddress() != ""
 		if (!led || unleased) && len(n.servers()) > 0 {
-			led = w.confirmPrimaryWithPeers(ctx, n, helloRequest{Stranded: !away && time.Since(returned) >= w.cfg.Lease})
+			led = w.confirmPrimaryWithPeers(ctx, n, helloRequest{Stranded: !away && time.Since(returned) >= w.timers.Stranded()})
 			again = time.After(discoverInterval)
 		}
 		if away && led {
@@ -122,7 +122,7 @@ func (w *Watchdog) strandedMembers() []string {
 
 // reachableMembers calls the other members and returns those that respond within a third of a lease.
 func (w *Watchdog) reachableMembers(ctx context.Context) reachableResponse {
-	ctx, cancel := context.WithTimeout(ctx, w.cfg.Lease/3)
+	ctx, cancel := context.WithTimeout(ctx, w.timers.NestedCall())
 	defer cancel()
 	var a reachableResponse
 	for name := range w.discoverMembers(ctx, helloRequest{}) {
@@ -164,7 +164,7 @@ func (l *leadership) handOver(ctx context.Context, member string) error {
 	if to == nil || len(own) == len(voters) {
 		return nil
 	}
-	asking, cancel := context.WithTimeout(ctx, l.w.cfg.Lease/2)
+	asking, cancel := context.WithTimeout(ctx, l.w.timers.Call())
 	defer cancel()
 	var answer reachableResponse
 	if err := l.w.caller.call(asking, to.Address, "hears", struct{}{}, &answer); err != nil {
@@ -183,14 +183,13 @@ func (l *leadership) handOver(ctx context.Context, member string) error {
 // period. During the first two lease periods of a leadership it returns all voters: on a busy machine,
 // requests are often late just after an election, and another leader change would make that worse.
 func (l *leadership) connectedVoters(voters []string) []string {
-	within := l.w.cfg.Lease
-	if time.Since(l.since) < 2*within {
+	if time.Since(l.since) < l.w.timers.FirstHandover() {
 		return voters
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.DeleteFunc(slices.Clone(voters), func(name string) bool {
 		h := l.mu.members[name]
-		return name != l.w.deps.Name && (h == nil || time.Since(h.lastRequestAt) >= within)
+		return name != l.w.deps.Name && (h == nil || time.Since(h.lastRequestAt) >= l.w.timers.Disconnected())
 	})
 }

@@ -14,10 +14,9 @@ import (
 )
 
 const (
-	// writeTimeout is how long a write to the leader's Raft log may take. Heartbeats do not touch the disk,
-	// so without this limit a leader with a hung disk would stay the leader forever.
+	// writeTimeout is how long a change of the membership or a test of the disk may wait for the Raft log.
 	writeTimeout = 2 * time.Second
-	// writeGrace is the part of writeTimeout that is reserved for a second attempt at the leader's test write
+	// writeGrace is the part of Timers.LeaderWrite that is reserved for a second attempt at the leader's test write
 	// to the Raft log, in case the first attempt timed out only because the process was paused.
 	writeGrace = 500 * time.Millisecond
 	// standaloneWriteTimeout is how long one of at most two voters waits for a hung write before it logs
@@ -134,7 +133,7 @@ func (w *Watchdog) newLeadership(n *node, over <-chan struct{}, end context.Canc
 		membershipWake: make(chan struct{}, 1), handoverCandidate: make(chan string, 1),
 	}
 	l.quorum.wake = make(chan struct{}, 1)
-	l.mu.grantor = lease.NewGrantor(w.cfg.Lease, l.term, time.Now())
+	l.mu.grantor = lease.NewGrantor(w.timers.Lease(), l.term, time.Now())
 	l.mu.members = map[string]*memberContact{}
 	l.mu.joining = map[string]joinRequest{}
 	return l
@@ -187,7 +186,7 @@ func (l *leadership) run(ctx context.Context) {
 // It tries twice, because the first timeout may only mean that the process was paused. One of at most two voters
 // keeps waiting instead. No other member could lead without it, and the failed disk may be its partner's.
 func (l *leadership) canWrite(ctx context.Context) bool {
-	ok, hangs := l.commitBarrier(ctx, writeTimeout-writeGrace)
+	ok, hangs := l.commitBarrier(ctx, l.w.timers.LeaderWrite()-writeGrace)
 	if hangs {
 		ok, hangs = l.commitBarrier(ctx, writeGrace)
 	}
@@ -196,7 +195,7 @@ func (l *leadership) canWrite(ctx context.Context) bool {
 		ok, hangs = l.commitBarrier(ctx, standaloneWriteTimeout)
 	}
 	if hangs {
-		l.w.fail(fmt.Errorf("this member is the leader and could not write to its Raft log within %v", writeTimeout))
+		l.w.fail(fmt.Errorf("this member is the leader and could not write to its Raft log within %v", l.w.timers.LeaderWrite()))
 	}
 	return ok
 }
@@ -226,7 +225,7 @@ func (l *leadership) commitBarrier(ctx context.Context, within time.Duration) (o
 			select {
 			case <-ctx.Done():
 				return false, false
-			case <-time.After(l.w.cfg.Heartbeat):
+			case <-time.After(l.w.timers.Heartbeat()):
 				return l.commitBarrier(ctx, within)
 			}
 		case !errors.Is(err, raft.ErrEnqueueTimeout):
@@ -294,7 +293,7 @@ func (w *Watchdog) Transfer(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("transfer leadership: %w", err)
-		case <-time.After(w.cfg.Heartbeat / 4):
+		case <-time.After(w.timers.Heartbeat() / 4):
 		}
 	}
 }

@@ -7,10 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/suspend"
@@ -53,7 +50,7 @@ type leaseResponse struct {
 	Primary *primaryProbe `json:"primary,omitempty"`
 }
 
-// requestLeases requests a lease from the leader every cluster.ReportInterval, until ctx ends. It sends a
+// requestLeases requests a lease from the leader every Timers.ReportInterval, until ctx ends. It sends a
 // request at once after Nudge, and retries quickly after a failure, unless there is no leader.
 func (w *Watchdog) requestLeases(ctx context.Context) {
 	t := time.NewTimer(0)
@@ -62,8 +59,7 @@ func (w *Watchdog) requestLeases(ctx context.Context) {
 	for {
 		asked := w.suspendClock.Now()
 		err := w.requestLease(ctx, nudge, asked)
-		// The leader may grant shorter leases than this member would.
-		interval := cluster.ReportInterval(min(w.cfg.Lease, cmp.Or(time.Duration(w.leaderLease.Load()), w.cfg.Lease)))
+		interval := w.timers.UnderLeader(time.Duration(w.leaderLease.Load())).ReportInterval()
 		next := interval
 		if err == nil {
 			nudge = false
@@ -90,11 +86,9 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked suspend.I
 	if to == "" {
 		return ErrNoLeader
 	}
-	ctx, cancel := context.WithTimeout(ctx, w.cfg.Lease/2)
-	var watch sync.WaitGroup
-	defer watch.Wait()
+	ctx, cancel := context.WithTimeout(ctx, w.timers.Call())
 	defer cancel()
-	watch.Go(func() { w.cancelOnNewLeader(ctx, cancel, to) })
+	defer w.onNewLeader(ctx, to, cancel)()
 	n := w.node.Load()
 	q := leaseRequest{ID: n.id, Boot: w.bootID, Seq: w.seq.Add(1), Nudge: nudge, Report: w.report(), Stranded: w.strandedMembers()}
 	q.Lapsed = w.Left(w.State().Primary) <= 0
@@ -120,23 +114,6 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked suspend.I
 	return nil
 }
 
-// cancelOnNewLeader calls cancel as soon as the given server is no longer the leader. It also returns when
-// ctx ends.
-func (w *Watchdog) cancelOnNewLeader(ctx context.Context, cancel context.CancelFunc, leader raft.ServerAddress) {
-	for {
-		changed := w.leaderChanged.Next()
-		if w.leaderAddress() != leader {
-			cancel()
-			return
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
 // logRemoval logs one warning when the leader starts to reject this member with ErrNotMember.
 func (w *Watchdog) logRemoval(err error) {
 	if err == nil {
@@ -159,7 +136,7 @@ func (w *Watchdog) report() cluster.Report {
 	}
 	r.Member, r.Witness, r.Format, r.Epoch = w.deps.Name, w.deps.Witness, cluster.Format, epoch
 	r.MemberLinks = w.Links()
-	keys := map[string]string{"watchdog.lease": w.cfg.Lease.String()}
+	keys := map[string]string{"watchdog.lease": w.timers.Lease().String()}
 	if w.config().partnerOf(w.deps.Name) != nil {
 		keys["watchdog.two_hosts"] = string(w.cfg.twoHosts())
 	}
@@ -276,7 +253,7 @@ func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (
 	if h := l.mu.members[member]; h == nil || h.bootID != q.Boot || h.seq != q.Seq {
 		return leaseResponse{}, fmt.Errorf("a newer request from %s has already arrived", member)
 	}
-	if recorded := l.w.State().Marks.Lease; recorded != 0 && recorded < l.w.cfg.Lease {
+	if recorded := l.w.State().Marks.Lease; recorded != 0 && recorded < l.w.timers.Lease() {
 		return leaseResponse{}, errLeaseNotRecorded
 	}
 	g, err := l.mu.grantor.Grant(member, l.w.State(), r.sent, time.Now())
@@ -287,14 +264,8 @@ func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (
 	if doubt {
 		g.Primary, g.Timeline, g.Holding = "", 0, 0
 	}
-	return leaseResponse{Grant: g, InDoubt: doubt, Lease: l.w.cfg.Lease, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail(), Voter: l.n.votes(q.ID)}, nil
+	return leaseResponse{Grant: g, InDoubt: doubt, Lease: l.w.timers.Lease(), Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail(), Voter: l.n.votes(q.ID)}, nil
 }
-
-// A new leader waits this long for the first report of the primary's agent, and for the first probe of the primary.
-const (
-	primaryReportWait = 300 * time.Millisecond
-	primaryProbeWait  = 2 * time.Second
-)
 
 // primaryInDoubt reports whether the sender of q must not use the primary, because the primary has lost WAL or that
 // is still being checked. The check alone ends no lease on a working primary. The caller holds l.mu.
@@ -306,22 +277,22 @@ func (l *leadership) primaryInDoubt(q leaseRequest) bool {
 	}
 	unused := q.Lapsed || b.Status == cluster.StatusDown
 	probe := l.probeOfPrimary(s)
-	if s.AheadAtStart(probe) != "" || unused && !probe.Ready && s.Marks.Replicated > 0 && time.Since(l.since) < primaryProbeWait {
+	if s.AheadAtStart(probe) != "" || unused && !probe.Ready && s.Marks.Replicated > 0 && time.Since(l.since) < l.w.timers.FirstPrimaryProbe() {
 		return true
 	}
 	h := l.mu.members[b.Agent]
 	if h == nil {
-		return unused && time.Since(l.since) < primaryReportWait
+		return unused && time.Since(l.since) < l.w.timers.FirstPrimaryReport()
 	}
 	local := h.report.Local
-	return local != nil && (local.Comparison.Ahead != "" || unused && local.Comparison.Pending && time.Since(h.report.At) < l.w.cfg.Lease)
+	return local != nil && (local.Comparison.Ahead != "" || unused && local.Comparison.Pending && time.Since(h.report.At) < l.w.timers.Disconnected())
 }
 
 // writesFail reports whether a connected member has reported that its test writes on the primary fail. The
 // caller holds l.mu.
 func (l *leadership) writesFail() bool {
 	for _, h := range l.mu.members {
-		if f := h.report.Outcome.Failing(); f != nil && f.Step.Probed() && time.Since(h.lastRequestAt) < l.w.cfg.Lease {
+		if f := h.report.Outcome.Failing(); f != nil && f.Step.Probed() && time.Since(h.lastRequestAt) < l.w.timers.Disconnected() {
 			return true
 		}
 	}
@@ -347,7 +318,7 @@ func (l *leadership) acceptLeaseRequest(member string, q leaseRequest) error {
 	}
 	// A delayed request of an ended process can arrive after the first request of its successor. Nothing in the requests
 	// shows which process is newer, but only the running one keeps sending them.
-	if h.bootID != q.Boot && (q.Boot != h.previousBootID || time.Since(h.lastRequestAt) > l.w.cfg.Lease/2) {
+	if h.bootID != q.Boot && (q.Boot != h.previousBootID || time.Since(h.lastRequestAt) > l.w.timers.ProcessEnded()) {
 		h.previousBootID, h.bootID, h.seq, h.reportSeq = h.bootID, q.Boot, 0, 0
 	}
 	if h.bootID != q.Boot || q.Seq <= h.seq {
@@ -357,7 +328,7 @@ func (l *leadership) acceptLeaseRequest(member string, q leaseRequest) error {
 	news := q.Nudge || reportChanged(h.report.Report, q.Report)
 	moved := h.id != q.ID || h.address != q.Address
 	now := time.Now()
-	if now.Sub(h.lastRequestAt) > l.w.cfg.Lease*2/3 {
+	if now.Sub(h.lastRequestAt) > l.w.timers.RequestGap() {
 		h.steadySince = now
 	}
 	h.seq, h.id, h.address, h.lastRequestAt = q.Seq, q.ID, q.Address, now
@@ -395,7 +366,7 @@ func (l *leadership) addHardware(links []cluster.Link) {
 func (w *Watchdog) BarrierPassed(op *cluster.Operation) (done bool, wait time.Duration) {
 	l := w.leader.Load()
 	if l == nil {
-		return false, lease.Stretched(w.cfg.Lease)
+		return false, lease.Stretched(w.timers.Lease())
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

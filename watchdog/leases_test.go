@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
@@ -61,7 +62,7 @@ func TestFollowerThatIsCutOffLosesItsLease(t *testing.T) {
 // TestReportsStayFresh checks that the leader's reports of healthy members stay recent under any lease. An
 // outdated one would be recorded as an outage.
 func TestReportsStayFresh(t *testing.T) {
-	for _, length := range []time.Duration{Default().Lease, 13 * time.Second, maxLease} {
+	for _, length := range []time.Duration{Default().Lease, 13 * time.Second, timing.MaxLease} {
 		t.Run(length.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGroup(t, "h1", "h2", "h3")
@@ -70,8 +71,8 @@ func TestReportsStayFresh(t *testing.T) {
 				for range 200 {
 					time.Sleep(100 * time.Millisecond)
 					for name := range g.members {
-						if r := leader.Reports()[name]; time.Since(r.At) > cluster.MaxReportInterval {
-							t.Fatalf("the report of %s is %v old, want at most %v", name, time.Since(r.At), cluster.MaxReportInterval)
+						if r := leader.Reports()[name]; time.Since(r.At) > timing.MaxReportInterval {
+							t.Fatalf("the report of %s is %v old, want at most %v", name, time.Since(r.At), timing.MaxReportInterval)
 						}
 					}
 				}

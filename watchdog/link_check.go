@@ -35,7 +35,7 @@ func (w *Watchdog) checkLinks(ctx context.Context) {
 			if err := w.pingUntilFailure(ctx, k, epoch); ctx.Err() == nil {
 				w.links.failed(k, err)
 			}
-			sleep(ctx, min(w.cfg.Heartbeat, linkTimeout/2))
+			sleep(ctx, min(w.timers.Heartbeat(), linkTimeout/2))
 		}
 	})
 }
@@ -43,7 +43,7 @@ func (w *Watchdog) checkLinks(ctx context.Context) {
 // pingUntilFailure opens a connection on the link and sends pings on it until one fails. The pings of all
 // links begin at multiples of their interval after epoch, which makes them comparable.
 func (w *Watchdog) pingUntilFailure(ctx context.Context, k *link, epoch time.Time) error {
-	timeout := max(linkTimeout, w.cfg.Heartbeat)
+	timeout := max(linkTimeout, w.timers.Heartbeat())
 	w.links.begin(k)
 	dialing, cancel := context.WithTimeout(ctx, 2*timeout)
 	c, err := w.connect(dialing, k.member, k.address, protocolCall, nil)

@@ -50,7 +50,7 @@ func (l *leadership) runMarks(ctx context.Context) {
 func (l *leadership) probeOfPrimary(s *cluster.State) (o cluster.Observation) {
 	connected := make(cluster.Reports, len(l.mu.members))
 	for name, h := range l.mu.members {
-		if time.Since(h.report.At) < l.w.cfg.Lease {
+		if time.Since(h.report.At) < l.w.timers.Disconnected() {
 			connected[name] = h.report
 		}
 	}

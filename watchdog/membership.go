@@ -375,7 +375,7 @@ func (l *leadership) join(member string, q joinRequest) error {
 	defer l.mu.Unlock()
 	// If two hosts use the same name, keep the one that is already an active member.
 	h := l.mu.members[member]
-	if member == l.w.deps.Name || h != nil && h.id != q.ID && time.Since(h.lastRequestAt) < 2*l.w.cfg.Lease {
+	if member == l.w.deps.Name || h != nil && h.id != q.ID && time.Since(h.lastRequestAt) < l.w.timers.Replaceable() {
 		return fmt.Errorf("%s: an active member already has that name", member)
 	}
 	l.mu.joining[member] = q
@@ -424,7 +424,7 @@ func (l *leadership) caughtUp(id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	h := l.mu.members[nameOf(id)]
-	return h != nil && h.id == id && h.bootID != l.mu.leftBoot && time.Since(h.lastRequestAt) < l.w.cfg.Lease && h.report.Epoch >= l.w.State().Epoch &&
+	return h != nil && h.id == id && h.bootID != l.mu.leftBoot && time.Since(h.lastRequestAt) < l.w.timers.Disconnected() && h.report.Epoch >= l.w.State().Epoch &&
 		l.w.reliable(h)
 }
 

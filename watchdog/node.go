@@ -1,7 +1,6 @@
 package watchdog
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -189,11 +188,11 @@ func (w *Watchdog) start(n *node, in *listener) error {
 func (w *Watchdog) raftConfig(n *node) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.id)
-	c.HeartbeatTimeout, c.ElectionTimeout = w.cfg.Heartbeat, w.cfg.Heartbeat
+	c.HeartbeatTimeout, c.ElectionTimeout = w.timers.Heartbeat(), w.timers.Heartbeat()
 	if !w.peers.mayVote() {
 		c.HeartbeatTimeout, c.ElectionTimeout = noElections, noElections
 	}
-	c.LeaderLeaseTimeout = cmp.Or(w.cfg.LeaderLease, w.cfg.Heartbeat)
+	c.LeaderLeaseTimeout = w.timers.LeaderLease()
 	c.NotifyCh = n.leadershipCh
 	c.CommitTimeout = commitTimeout
 	// A leader that is removed keeps running without a vote, like any other removed member.

@@ -12,18 +12,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/takeover"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
-
-// minSilence is how long the other of two members must fail to respond before watchdog.two_hosts applies. It
-// covers a restart of that member's process.
-const minSilence = 2 * time.Second
 
 // maxLateness is how long after its timeout a failed contact may end, and still count as evidence against the partner.
 const maxLateness = 300 * time.Millisecond
-
-// probation is how long a partner must request leases without a gap before it gets its vote back, if this member has
-// continued without it and it has not restarted. A link that loses packets would otherwise stop writes repeatedly.
-const probation = 15 * time.Second
 
 // partner holds this member's knowledge of the other of two members (S12).
 type partner struct {
@@ -46,7 +39,7 @@ func (c *Config) twoHosts() takeover.Mode {
 
 // partnerTimers returns the periods that this member's file gives to watchdog.two_hosts.
 func (c *Config) partnerTimers() takeover.Timers {
-	return takeover.Timers{Wait: max(minSilence, c.Lease), Delay: c.Fence.Delay}
+	return takeover.Timers{Wait: c.timers().PartnerSilence(), Delay: c.Fence.Delay}
 }
 
 // partnerOf returns the other member of a configuration of two members without a witness, or nil.
@@ -127,9 +120,9 @@ func (w *Watchdog) awaitPartner(ctx context.Context) *Member {
 
 // health describes this member for its partner.
 func (w *Watchdog) health() takeover.Health {
-	limit := cluster.OutageAfter
+	limit := timing.OutageAfter
 	if w.cfg.twoHosts() == takeover.Fence {
-		limit = takeover.Patience
+		limit = timing.PartnerPatience
 	}
 	if w.disk.fault(limit) == "" {
 		return takeover.Health{} // the partner needs to know about the server only after a failure
@@ -281,5 +274,5 @@ func (p *partnerWatch) next(s takeover.Situation) takeover.Action {
 
 // reliable reports whether a member has passed its probation, or needs none.
 func (w *Watchdog) reliable(h *memberContact) bool {
-	return h.bootID != valueOf(&w.partner.dropped) || h.report.Fault == "" && h.lastRequestAt.Sub(h.steadySince) >= probation
+	return h.bootID != valueOf(&w.partner.dropped) || h.report.Fault == "" && h.lastRequestAt.Sub(h.steadySince) >= w.timers.Probation()
 }

@@ -138,7 +138,7 @@ func TestUnsteadyPartnerGetsNoVote(t *testing.T) {
 		h1.continuesAlone()
 		for range 3 {
 			g.network.heal()
-			time.Sleep(probation / 2)
+			time.Sleep(g.cfg.timers().Probation() / 2)
 			if got := h1.Voters(); len(got) != 1 {
 				t.Fatalf("the voters are %v, want only h1", got)
 			}

@@ -239,7 +239,7 @@ func (w *Watchdog) considerVoting(n *node, answers map[string]takeover.Answer, b
 	}
 	w.peers.beginVoting()
 	timers := n.raft.ReloadableConfig()
-	timers.HeartbeatTimeout, timers.ElectionTimeout = w.cfg.Heartbeat, w.cfg.Heartbeat
+	timers.HeartbeatTimeout, timers.ElectionTimeout = w.timers.Heartbeat(), w.timers.Heartbeat()
 	if err := n.raft.ReloadConfig(timers); err != nil {
 		w.fail(fmt.Errorf("BUG: Raft rejected validated timers: %w", err))
 	}

@@ -37,7 +37,7 @@ func (w *Watchdog) Propose(ctx context.Context, c cluster.Command) (cluster.Stat
 	if err != nil {
 		return cluster.State{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, findLeaderTimeout+applyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, w.timers.LeaderSearch()+applyTimeout)
 	defer cancel()
 	q := proposeRequest{Command: data}
 	answer, err := callLeaderWithRetry(ctx, w, "propose", q, func(ctx context.Context, l *leadership) (proposeResponse, error) {
@@ -176,14 +176,15 @@ type Check struct {
 // c immediately.
 func (w *Watchdog) Confirm(ctx context.Context, c Check) error {
 	asked := w.suspendClock.Now()
-	ctx, cancel := context.WithTimeout(ctx, w.cfg.Lease)
+	ctx, cancel := context.WithTimeout(ctx, w.timers.Confirmation())
 	defer cancel()
+	defer w.onNewLeader(ctx, w.leaderAddress(), cancel)() // with a long lease, a lost leader would hold up the agent
 	_, err := callLeader(ctx, w, "confirm", c, func(ctx context.Context, l *leadership) (struct{}, error) {
 		return struct{}{}, l.check(ctx, c)
 	})
 	switch took := time.Since(asked.Time); {
 	case err != nil:
-	case took >= w.cfg.Lease:
+	case took >= w.timers.Confirmation():
 		err = fmt.Errorf("the leader's response took %v, which is longer than the lease period, so it is no longer valid", took)
 	case w.suspendClock.SuspendedSince(asked, time.Now()):
 		err = errors.New("the machine was suspended during the request")

@@ -96,7 +96,7 @@ func (l *leadership) runQuorumRounds(ctx context.Context) {
 // leader, has confirmed it, and does not wait for the remaining voters.
 func (l *leadership) runQuorumRound(ctx context.Context) quorumResult {
 	r := quorumResult{sent: time.Now()}
-	ctx, cancel := context.WithTimeout(ctx, l.w.cfg.Lease/2)
+	ctx, cancel := context.WithTimeout(ctx, l.w.timers.Call())
 	nonce := newNonce()
 	voters, votes, open := 0, 0, 0
 	var refusals []error

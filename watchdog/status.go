@@ -69,7 +69,7 @@ func (l *leadership) status() Status {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		h := l.mu.members[l.w.memberOf(id)]
-		if h == nil || h.id != id || now.Sub(h.lastRequestAt) > l.w.cfg.Lease {
+		if h == nil || h.id != id || now.Sub(h.lastRequestAt) > l.w.timers.Disconnected() {
 			return StateLost
 		}
 		return StateFollower

@@ -111,7 +111,7 @@ func orderedBy(reason string) *cause.Cause {
 func (w *Watchdog) takeoverChange(t cluster.Takeover, why *cause.Cause, check func(takeover.Situation) error) func(*node) error {
 	return func(old *node) error {
 		// The other members may hold leases that this member's vote has confirmed until now.
-		time.Sleep(lease.Stretched(w.cfg.Lease))
+		time.Sleep(lease.Stretched(w.timers.Lease()))
 		files, err := w.openFiles(old)
 		if err != nil {
 			return err
@@ -125,7 +125,7 @@ func (w *Watchdog) takeoverChange(t cluster.Takeover, why *cause.Cause, check fu
 			return err
 		}
 		// Another leader may have granted longer leases than this member would.
-		time.Sleep(lease.Stretched(s.State.Marks.Lease - w.cfg.Lease))
+		time.Sleep(lease.Stretched(s.State.Marks.Lease - w.timers.Lease()))
 		t.From, t.To, t.Member, t.Off, t.Strict = files.clusterID(), newNonce(), w.deps.Name, old.others(), s.Strict()
 		next, err := cluster.Apply(*s.State, cluster.Command{Kind: cluster.KindTakeover, At: time.Now(), Takeover: &t, Cause: why}.For(s.State))
 		if err != nil {

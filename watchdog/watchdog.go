@@ -21,6 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/suspend"
+	"github.com/pgproxy/pgproxy/internal/timing"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
@@ -74,6 +75,7 @@ var ErrNotMember = errors.New("not a member of the watchdog")
 // Watchdog is this process's member of the cluster.
 type Watchdog struct {
 	cfg       Config // as it was at the start; config returns it with the current members
+	timers    timing.Timers
 	deps      Deps
 	log       *slog.Logger
 	metrics   *metrics
@@ -167,7 +169,7 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 		return nil, errors.New("watchdog: a cluster with members needs a TLS identity, and a standalone member must not have one")
 	}
 	w := &Watchdog{
-		cfg: cfg, deps: deps, log: deps.Logger, bootID: newNonce(),
+		cfg: cfg, timers: cfg.timers(), deps: deps, log: deps.Logger, bootID: newNonce(),
 		ready: make(chan struct{}), failed: make(chan error, 1), nudged: make(chan struct{}, 1),
 		logStore: func(s raft.LogStore) raft.LogStore { return s },
 	}
@@ -178,7 +180,7 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 	w.dialer = (&net.Dialer{KeepAlive: 5 * time.Second}).DialContext
 	w.listenPort = new(net.ListenConfig).Listen
 	w.caller = &caller{repeatable: newCallClient(w.dial), unrepeatable: newCallClient(w.dialUnrepeatable), lastTakeover: w.lastTakeover}
-	w.links = &links{self: deps.Name, heartbeat: cfg.Heartbeat, log: w.log, closeIdle: w.caller.unrepeatable.CloseIdleConnections}
+	w.links = &links{self: deps.Name, heartbeat: w.timers.Heartbeat(), log: w.log, closeIdle: w.caller.unrepeatable.CloseIdleConnections}
 	w.updateDirectory(func(d *directory) { d.file, d.callers = cfg, map[string]string{} })
 	w.state.Store(&cluster.State{})
 	w.holder.Store(&lease.Holder{})
@@ -255,7 +257,7 @@ func (w *Watchdog) runRaft(ctx context.Context) (r *restart, err error) {
 	// hangs, do not wait for the goroutines that use Raft.
 	limit := closeTimeout
 	if r != nil { // a leader fails its uncommitted writes only when it steps down
-		limit += writeTimeout + 2*w.cfg.Heartbeat
+		limit += w.timers.LeaderWrite() + 2*w.timers.Heartbeat()
 	}
 	closed := n.close(limit)
 	if !errors.Is(closed, errDiskHung) {

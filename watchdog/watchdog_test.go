@@ -271,7 +271,7 @@ func TestLeaderWhoseDiskHangsEnds(t *testing.T) {
 		if err := leader.ends(); err == nil || !strings.Contains(err.Error(), "could not write") {
 			t.Errorf("ended with %v", err)
 		}
-		if took := time.Since(hangs); took > writeInterval+writeTimeout+closeTimeout {
+		if took := time.Since(hangs); took > writeInterval+g.cfg.timers().LeaderWrite()+closeTimeout {
 			t.Errorf("ended after %v", took)
 		}
 		g.leader().propose(adopt("a"))

@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // Config is the `agent` section of the configuration. It describes the PostgreSQL server on this host.
@@ -127,13 +128,19 @@ func (c Config) validate() error {
 	return errors.Join(all...)
 }
 
-// Bounds holds the settings of the `failover` section that apply to the agent.
+// Bounds holds the settings of other sections that apply to the agent.
 type Bounds struct {
 	FenceAfter  time.Duration // failover.fence_after
 	StartWait   time.Duration // failover.start_wait
 	RestartWait time.Duration // failover.restart_wait
 	SlotKeep    uint64        // failover.slot_keep in bytes; 0 means no limit
 	Synchronous bool          // failover.synchronous is not off
+	Lease       time.Duration // watchdog.lease; 0 means the default
+}
+
+// timers returns the durations that follow from the settings.
+func (b Bounds) timers() timing.Timers {
+	return timing.New(timing.Settings{Lease: b.Lease, FenceAfter: b.FenceAfter})
 }
 
 // Deps holds the agent's dependencies on the rest of pgproxy.

@@ -307,7 +307,7 @@ func TestMoveWithoutOldTablespace(t *testing.T) {
 // place.
 func TestMoveWaitsForDisk(t *testing.T) {
 	dir := t.TempDir()
-	a := assemble(Config{}, Deps{Confirm: func(context.Context, string) error {
+	a := assemble(Config{}, Deps{Bounds: func() Bounds { return Bounds{} }, Confirm: func(context.Context, string) error {
 		t.Error("it would be stopped")
 		return errors.New("not now")
 	}}, dir)

@@ -64,7 +64,7 @@ func (a *Agent) sharedForServer() *cluster.Shared {
 // confirmSetting asks the leader whether this member's cluster state is current, before a keeper changes a setting
 // that a failover relies on.
 func (a *Agent) confirmSetting(ctx context.Context, what string) error {
-	ctx, cancel := context.WithTimeout(ctx, leaseLength)
+	ctx, cancel := context.WithTimeout(ctx, a.deps.Bounds().timers().Confirmation())
 	defer cancel()
 	if err := a.deps.Confirm(ctx, what); err != nil {
 		return &unconfirmedError{err}

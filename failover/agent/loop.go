@@ -323,7 +323,7 @@ func (l *loop) advance(ctx context.Context) {
 	v.SetNow(time.Now(), inspectInterval+3*l.a.cfg.Timeout)
 	l.applyState(l.a.deps.State())
 	bounds := l.a.deps.Bounds()
-	v.FenceAfter, v.StartWait, v.RestartWait = bounds.FenceAfter, bounds.StartWait, bounds.RestartWait
+	v.FenceAfter, v.StartWait, v.RestartWait = bounds.timers().FenceAfter(), bounds.StartWait, bounds.RestartWait
 	v.PrimaryOf = l.a.server.Layout().PrimaryOf
 	v.LostWAL = l.a.comparer.current().Ahead != ""
 	if l.a.deps.Disk != nil {
@@ -489,7 +489,7 @@ func (l *loop) recordFailure(s Step, err error) {
 	}
 	previousErr := t.Err
 	t.Err = err.Error()
-	wait := leaseLength / 4
+	wait := unconfirmedRetry
 	// A step that the leader did not confirm does not count as an attempt.
 	if _, ok := errors.AsType[*unconfirmedError](err); !ok {
 		t.Count++

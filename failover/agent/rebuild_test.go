@@ -393,6 +393,7 @@ func TestCopyWaitsForALeader(t *testing.T) {
 		began, state := time.Now(), &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2"}}}
 		a := &Agent{deps: Deps{
 			Backend: "h2", State: func() *cluster.State { return state },
+			Bounds: func() Bounds { return Bounds{} },
 			Confirm: func(context.Context, string) error {
 				if time.Since(began) < time.Hour {
 					return errors.New("no leader")

@@ -17,6 +17,8 @@ import (
 const (
 	// restartDrainTimeout is how long the requested restart of a standby waits for its running transactions.
 	restartDrainTimeout = 30 * time.Second
+	// restartDrainInterval is the time between two checks for running transactions.
+	restartDrainInterval = 500 * time.Millisecond
 	// restartHandoverTimeout is how long that restart waits for another synchronous standby to take over. In
 	// strict mode there may be none.
 	restartHandoverTimeout = 5 * time.Second
@@ -34,7 +36,7 @@ func (a *Agent) drainStandby(ctx context.Context, t *task) error {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(leaseLength / 2):
+		case <-time.After(restartDrainInterval):
 		}
 		state := a.deps.State()
 		if !state.Restarting(a.deps.Backend) {

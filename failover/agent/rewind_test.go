@@ -56,6 +56,7 @@ func newRewindAgent(t *testing.T, program func(path string), confirm func(data, 
 	state := &cluster.State{Primary: "h1", Timeline: 2}
 	a = assemble(Config{DataDirectory: data, BinDirectory: bin}, Deps{
 		Backend: "h2", State: func() *cluster.State { return state },
+		Bounds:  func() Bounds { return Bounds{} },
 		Confirm: func(context.Context, string) error { return confirm(data, rewind) },
 	}, t.TempDir())
 	return a, data, func() error {

@@ -15,9 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
-// leaseLength is the duration of the lease that the leader grants to a member. It is also the maximum age of
-// the leader's confirmation when an irreversible step runs (S3).
-const leaseLength = time.Second
+// unconfirmedRetry is the delay before a step that the leader has not confirmed is tried again.
+const unconfirmedRetry = 250 * time.Millisecond
 
 // finalError marks a failure that would recur if the step were retried.
 type finalError struct{ err error }
@@ -142,13 +141,13 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 // confirm asks the leader whether this member's cluster state is current, and checks that the state still
 // calls for the task.
 func (a *Agent) confirm(ctx context.Context, t *task) error {
-	asked := time.Now()
-	bounded, cancel := context.WithTimeout(ctx, leaseLength)
+	asked, valid := time.Now(), a.deps.Bounds().timers().Confirmation()
+	bounded, cancel := context.WithTimeout(ctx, valid)
 	defer cancel()
 	if err := a.deps.Confirm(bounded, t.step.String()); err != nil {
 		return &unconfirmedError{err}
 	}
-	if time.Since(asked) >= leaseLength {
+	if time.Since(asked) >= valid {
 		return &unconfirmedError{errors.New("the leader's confirmation arrived too late to be valid")}
 	}
 	// Check that the task is still wanted. The leader confirmed this member's current cluster state, which

@@ -123,7 +123,7 @@ const keepersApart = "a keeper gets what it needs from the agent or from another
 // module unless the imports table allows it.
 var shared = []string{
 	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
-	"internal/hbablock", "internal/inputlimit", "internal/invite", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/version",
+	"internal/hbablock", "internal/inputlimit", "internal/invite", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/timing", "internal/version",
 }
 
 // testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link
@@ -150,6 +150,7 @@ var pure = map[string]string{
 	"failover/decide*.go":         "a decision must be repeatable from its inputs",
 	"failover/decide/*.go":        "a decision must be repeatable from its inputs",
 	"internal/diskowner/*.go":     "every member must compute the same disk owner",
+	"internal/timing/*.go":        "all components must derive the same durations from a configuration",
 	"internal/takeover/*.go":      "the simulation must be able to supply the time and the peers",
 	"failover/drbd/next.go":       "the next step must depend only on the observed state",
 	"failover/internal/plan/*.go": "the agent's next step must be reproducible from its inputs",

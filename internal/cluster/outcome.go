@@ -8,11 +8,8 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
-
-// OutageAfter is how long writes or a virtual IP must fail before pgproxy reports that or acts on it. A
-// leader election, a move of a virtual IP and an ordinary failover take less time.
-const OutageAfter = 3 * time.Second
 
 // ErrNoVerdict is returned by a write probe whose login was rejected for a reason that does not affect
 // clients.
@@ -95,31 +92,23 @@ type Reports map[string]Reported
 
 const (
 	// hangsAfter is how long a member's write probes must hang before the member itself is considered broken.
-	// It is longer than OutageAfter, so that a member on a host that is merely overloaded is not blamed too
+	// It is longer than timing.OutageAfter, so that a member on a host that is merely overloaded is not blamed too
 	// early.
-	hangsAfter = 2 * OutageAfter
+	hangsAfter = 2 * timing.OutageAfter
 	// settleTime is how long a member must have been able to write again after a failure before its success
 	// counts against another member that still fails.
 	settleTime = 2 * time.Second
-	// MaxReportInterval is the longest time between two reports of a member while the leader responds, however
-	// long the lease is. The readers of reports rely on it when they judge a report's age.
-	MaxReportInterval = time.Second
-	// staleReport is the age at which a report is considered outdated.
-	staleReport = 3 * MaxReportInterval
 )
 
-// ReportInterval returns the time between two lease requests of a member, each of which carries its report.
-func ReportInterval(lease time.Duration) time.Duration { return min(lease/4, MaxReportInterval) }
-
 // Stale reports whether the report is outdated.
-func (r Reported) Stale(now time.Time) bool { return now.Sub(r.At) >= staleReport }
+func (r Reported) Stale(now time.Time) bool { return now.Sub(r.At) >= timing.StaleReport }
 
 // CannotServe returns the reason why a member cannot serve clients, or "" if none is known. The reason is the
 // member's own Report.Fault or Report.Closed, a lasting rejection of its monitor role, or a lasting failure of its write
 // probes or its requests to Patroni while another member can write.
 func (all Reports) CannotServe(member string, now time.Time) string {
 	r, ok := all[member]
-	if !ok || now.Sub(r.At) >= staleReport {
+	if !ok || now.Sub(r.At) >= timing.StaleReport {
 		return ""
 	}
 	if r.Fault != "" {
@@ -133,7 +122,7 @@ func (all Reports) CannotServe(member string, now time.Time) string {
 	}
 	f := r.Outcome.Failing()
 	switch {
-	case f == nil || !f.Step.Probed() || f.Probed < OutageAfter:
+	case f == nil || !f.Step.Probed() || f.Probed < timing.OutageAfter:
 		return ""
 	case f.LoginRefused():
 		return f.Backend + " refuses this member's monitor role"
@@ -155,7 +144,7 @@ func affectsAllMembers(code string) bool {
 func (all Reports) othersWrite(member string, after, now time.Time) bool {
 	for name, r := range all {
 		o := r.Outcome
-		if name != member && now.Sub(r.At) < staleReport && r.CommittedAfter(after) && !o.Assumed && (o.Failure == nil || o.Failure.Ended >= settleTime) {
+		if name != member && now.Sub(r.At) < timing.StaleReport && r.CommittedAfter(after) && !o.Assumed && (o.Failure == nil || o.Failure.Ended >= settleTime) {
 			return true
 		}
 	}
@@ -177,7 +166,7 @@ func (all Reports) Unavailable(a Address, now time.Time) (since time.Time, why *
 		return a.Since, &cause.Cause{Code: cause.NoHolder}
 	case !ok:
 		return now, nil // the holder has not reported to a new leader yet
-	case now.Sub(r.At) >= staleReport:
+	case now.Sub(r.At) >= timing.StaleReport:
 		return r.At, &cause.Cause{Code: cause.HolderUnreachable, Member: a.Holder}
 	}
 	if l := r.Link(a.Address); l != nil && l.Missing > 0 {
@@ -197,7 +186,7 @@ func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why *ca
 	var names []string
 	for name, r := range all {
 		i := slices.IndexFunc(r.Unreached, func(u Unreached) bool { return u.Address == a.Address && u.Holder == a.Holder })
-		if i >= 0 && now.Sub(r.At) < staleReport {
+		if i >= 0 && now.Sub(r.At) < timing.StaleReport {
 			names = append(names, name)
 			since = slices.MaxFunc([]time.Time{since, r.At.Add(-r.Unreached[i].For)}, time.Time.Compare)
 		}

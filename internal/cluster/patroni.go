@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // PatroniReport is what a member has heard from Patroni, with failover.mode: patroni.
@@ -44,7 +46,7 @@ func PatroniMemberOf(all []PatroniMember, b Spec) int {
 // PatroniAbstains reports whether Patroni is paused and has no leader, so that an operator manages the servers.
 func (all Reports) PatroniAbstains(now time.Time) (paused bool) {
 	for _, r := range all {
-		if r.Patroni == nil || now.Sub(r.At) >= staleReport {
+		if r.Patroni == nil || now.Sub(r.At) >= timing.StaleReport {
 			continue
 		}
 		if r.Patroni.Leader != "" {
@@ -65,7 +67,7 @@ func (all Reports) aloneWithoutPatroni(member string, now time.Time) bool {
 	}
 	for _, other := range all {
 		o := other.Outcome
-		if p := other.Patroni; p != nil && p.Leader != "" && now.Sub(other.At) < staleReport && o != nil && (o.Failure == nil || o.Failure.Ended >= settleTime) {
+		if p := other.Patroni; p != nil && p.Leader != "" && now.Sub(other.At) < timing.StaleReport && o != nil && (o.Failure == nil || o.Failure.Ended >= settleTime) {
 			return true
 		}
 	}

@@ -197,7 +197,7 @@ type Link struct {
 	// Missing is how long the virtual IP has been assigned to this member without being on its interface.
 	Missing time.Duration `json:"missing,omitempty"`
 	// Failed is true for a while after the member has been unable to add the virtual IP to its interface for
-	// OutageAfter. It keeps the leader from assigning the virtual IP to this member again immediately.
+	// timing.OutageAfter. It keeps the leader from assigning the virtual IP to this member again immediately.
 	Failed bool `json:"failed,omitempty"`
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/public"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // addresses finds the virtual IPs to which clients cannot connect.
@@ -17,7 +18,7 @@ func addresses(s *Snapshot) (all []Finding) {
 		if s.awaitsPrimary(a) {
 			continue
 		}
-		if since, why := s.Reports.Unavailable(a, s.Now); why != nil && s.Now.Sub(since) >= cluster.OutageAfter && s.State.LastPrimary() != "" {
+		if since, why := s.Reports.Unavailable(a, s.Now); why != nil && s.Now.Sub(since) >= timing.OutageAfter && s.State.LastPrimary() != "" {
 			f := found(Finding{Kind: "address_unavailable", Since: since.Round(time.Second)}, a.Address+": "+why.String())
 			f.Public = found(f, a.Address+": "+public.Cause(why).String()).Text
 			all = append(all, f)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 const (
@@ -215,7 +216,7 @@ func (w *Watcher) noteTraffic(before Traffic) {
 func (w *Watcher) checkPause(pause *cluster.Pause, refused bool) {
 	if pause.Until.IsZero() && refused {
 		// the client has already waited before it was refused
-		w.fail(time.Now().Add(-cluster.OutageAfter), func(f *failure) { f.block(cluster.StepPaused) })
+		w.fail(time.Now().Add(-timing.OutageAfter), func(f *failure) { f.block(cluster.StepPaused) })
 	} else if f := w.Outcome().Failing(); f != nil && (f.Step != cluster.StepPaused || !pause.Until.IsZero()) {
 		w.endFailure()
 	}
@@ -304,7 +305,7 @@ func (w *Watcher) checkProbeTimeout(s *cluster.State) {
 	step, waited := w.mu.step, time.Since(w.mu.stepBegan)
 	w.mu.Unlock()
 	responds := w.deps.Responds(p.backend)
-	if waited < cluster.OutageAfter || step == cluster.StepLogin && responds && waited < loginTimeout {
+	if waited < timing.OutageAfter || step == cluster.StepLogin && responds && waited < loginTimeout {
 		return
 	}
 	if w.recordResult(p, context.DeadlineExceeded); !responds || waited >= abandonAfter || !w.failing() {
@@ -334,7 +335,7 @@ func (w *Watcher) recordResult(p *probe, err error) {
 	// A server that is too busy to accept another session has no outage as long as it serves its existing
 	// sessions.
 	busy := step == cluster.StepLogin && (hangs || refused && refusal.Code == pgerrcode.TooManyConnections)
-	if busy && time.Since(w.lastStatement) < cluster.OutageAfter || err == nil || errors.Is(err, cluster.ErrNoVerdict) {
+	if busy && time.Since(w.lastStatement) < timing.OutageAfter || err == nil || errors.Is(err, cluster.ErrNoVerdict) {
 		w.suspicion, w.lastSuccessBegan = time.Time{}, p.began
 		w.mu.Lock()
 		w.mu.committed, w.mu.assumed = time.Now(), err != nil

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // Mode specifies what one of two members does when the other has failed.
@@ -39,7 +40,7 @@ func (s Situation) couldServe() bool {
 		return true
 	case l.Disk != nil: // DRBD blocks the owner's writes until the takeover, and the other host runs no server
 		return !slices.Contains([]string{"Diskless", "Failed", "Inconsistent"}, l.Disk.State)
-	case l.Storage != "" || l.WriteHangs >= cluster.OutageAfter || l.Marker || l.Replaying || l.NoHotStandby:
+	case l.Storage != "" || l.WriteHangs >= timing.OutageAfter || l.Marker || l.Replaying || l.NoHotStandby:
 		return false
 	case l.Server == cluster.ServerStopped: // the agent restarts a primary that has crashed, or that it has stopped itself
 		return s.hasPrimary() && l.Trouble == "" && (!l.Clean || l.Fenced || s.State.Operation != nil)
@@ -49,7 +50,7 @@ func (s Situation) couldServe() bool {
 
 // PrimaryWorks reports whether an agent's report, which may be nil, describes a primary that can write.
 func PrimaryWorks(l *cluster.Local) bool {
-	return l != nil && l.Server == cluster.ServerPrimary && l.Storage == "" && l.WriteHangs < Patience
+	return l != nil && l.Server == cluster.ServerPrimary && l.Storage == "" && l.WriteHangs < timing.PartnerPatience
 }
 
 // promotable reports whether a failover could promote the member's server. If not, fencing the primary would

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 const wait, delay = 2 * time.Second, 5 * time.Second
@@ -32,7 +33,7 @@ func pairOf(member string, mode Mode) Situation {
 }
 
 func TestHungPartnerIsFencedLate(t *testing.T) {
-	if got, want := fencesAt(pairOf("h1", Fence), true), Patience+wait; got != want {
+	if got, want := fencesAt(pairOf("h1", Fence), true), timing.PartnerPatience+wait; got != want {
 		t.Errorf("h1 fences after %v, want %v", got, want)
 	}
 }

@@ -3,11 +3,9 @@ package takeover
 import (
 	"slices"
 	"time"
-)
 
-// Patience is how long a partner's process or disk may hang before its host may be switched off. A shorter pause
-// may be caused by overload.
-const Patience = 15 * time.Second
+	"github.com/pgproxy/pgproxy/internal/timing"
+)
 
 // Contact is the result of one attempt to reach the partner.
 type Contact struct {
@@ -79,7 +77,7 @@ func (w *Watch) Observe(c Contact, leased bool) {
 	}
 	w.last, w.leased = c, leased
 	w.track(&w.silentSince, !c.Responds)
-	lost := !c.Responds && !leased && (!c.Listens || w.lasted(w.silentSince, Patience))
+	lost := !c.Responds && !leased && (!c.Listens || w.lasted(w.silentSince, timing.PartnerPatience))
 	w.track(&w.failedSince, lost || c.DiskFailed && !c.PrimaryWorks)
 	if w.failedSince.IsZero() {
 		w.reachedAt = time.Time{}

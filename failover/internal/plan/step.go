@@ -75,7 +75,7 @@ func (a Action) String() string {
 	return "unknown"
 }
 
-// Irreversible reports whether the action needs the leader's confirmation, obtained less than leaseLength
+// Irreversible reports whether the action needs the leader's confirmation, obtained less than one lease
 // before it runs (S3). That keeps the agent from acting on a stale cluster state. A fence needs no
 // confirmation, because it happens when no leader is reachable. Starting, detaching or redirecting a standby
 // needs none, because those steps can be undone. Neither does a switch to a new version, for the same reason.

@@ -87,7 +87,7 @@ func (m *member) newPgpool() *pgpool.Server {
 func (s *stack) operatorDeps() pcp.Deps {
 	return pcp.Deps{
 		Member: s.cfg.Name, Managed: s.cfg.Failover.Mode == failover.ModeManaged, Patroni: s.cfg.FollowsPatroni(),
-		Name: s.name, NoBackends: func() bool { return !s.running.Load().HasMain() }, Retired: s.retired,
+		Name: s.name, NoBackends: func() bool { return !s.running.Load().HasMain() }, Retired: s.retired, Timers: s.cfg.Timers(),
 		StandbyCluster: func() bool { return s.patroni != nil && s.patroni.StandbyCluster() },
 		Cluster:        shownCluster{s.watchdog, s.leaseEnd}, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports, CreateCluster: s.watchdog.Create,
 		Watchdog: func() pcp.WatchdogStatus { return s.watchdogStatus(context.Background()) },

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/outcome"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // newWriteWatcher returns the component that observes whether clients can write, or nil on a witness. For
@@ -97,7 +98,7 @@ func (a *missingAddresses) complete(links []cluster.Link, wanted func(address st
 			delete(a.mu.since, l.Address)
 		} else if since, ok := a.mu.since[l.Address]; !ok {
 			a.mu.since[l.Address] = now
-		} else if l.Missing = now.Sub(since); l.Missing >= cluster.OutageAfter && l.Foreign == "" {
+		} else if l.Missing = now.Sub(since); l.Missing >= timing.OutageAfter && l.Foreign == "" {
 			// This member has failed to acquire the address in time. That does not count as its failure if a
 			// host outside the cluster (l.Foreign) is using the address.
 			a.mu.failed[l.Address] = now

@@ -198,20 +198,16 @@ func ownRoles(c *configs.Config) []string {
 }
 
 func (f *activeConfig) failover() failover.Settings {
-	s := failover.Settings{
+	return failover.Settings{
 		Self: f.Name, Backends: f.specs, HostsEpoch: f.hostsEpoch, Config: f.fingerprint, Retries: f.Health.Retries,
-		Interval: f.Health.Interval, Timeout: f.Health.Timeout, Drain: f.Hold.Drain,
+		Interval: f.Health.Interval, Timeout: f.Health.Timeout, Drain: f.Hold.Drain, Lease: f.Timers().Lease(),
 	}
-	if f.Watchdog != nil {
-		s.Lease = f.Watchdog.Lease
-	}
-	return s
 }
 
 func (f *activeConfig) agent() agent.Bounds {
 	return agent.Bounds{
 		FenceAfter: f.Failover.FenceAfter, StartWait: f.Failover.StartWait, RestartWait: f.Failover.RestartWait,
-		SlotKeep: uint64(f.Failover.SlotKeep), Synchronous: f.Failover.Rule() != nil,
+		SlotKeep: uint64(f.Failover.SlotKeep), Synchronous: f.Failover.Rule() != nil, Lease: f.Timers().Lease(),
 	}
 }
 

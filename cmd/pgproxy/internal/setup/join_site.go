@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/timing"
 	"github.com/pgproxy/pgproxy/watchdog"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
@@ -114,12 +115,12 @@ func (n *newcomer) siteNotes(p *invite.Preview) (notes []string) {
 	return notes
 }
 
-// checkDistance returns an error if the round trip to a running member exceeds a tenth of watchdog.lease, or half
-// of watchdog.heartbeat. Renewing a lease takes several round trips, and a leader steps down if one takes about a
-// heartbeat. measure is like roundTrip.
+// checkDistance returns an error if the round trip to a running member is too long for the cluster's timers.
+// measure is like roundTrip.
 func checkDistance(ctx context.Context, p *invite.Preview, measure func(context.Context, string, time.Duration) (time.Duration, error)) error {
 	const attempts = 5 // A busy host or a lost packet makes single attempts slow.
-	limit := min(p.Lease/10, p.Heartbeat/2)
+	timers := timing.New(timing.Settings{Heartbeat: p.Heartbeat, Lease: p.Lease})
+	limit := timers.MaxRoundTrip()
 	for _, m := range p.Members {
 		if m.State != string(watchdog.StateLeader) && m.State != string(watchdog.StateFollower) {
 			continue
@@ -136,10 +137,10 @@ func checkDistance(ctx context.Context, p *invite.Preview, measure func(context.
 		}
 		if len(times) > 0 && slices.Min(times) > limit {
 			best := slices.Min(times).Round(time.Millisecond)
-			heartbeat := max(p.Heartbeat, 4*best) // A new connection needs three round trips.
+			needed := timers.ForRoundTrip(best)
 			return fmt.Errorf("a round trip to %s takes %v, which is more than a tenth of watchdog.lease (%v) or half of watchdog.heartbeat (%v); "+
 				"set the lease to at least %v and the heartbeat to at least %v on every member, and restart them one at a time",
-				m.Name, best, p.Lease, p.Heartbeat, max(p.Lease, 5*heartbeat), heartbeat)
+				m.Name, best, p.Lease, p.Heartbeat, needed.Lease(), needed.Heartbeat())
 		}
 	}
 	return ctx.Err()

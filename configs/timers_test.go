@@ -1,0 +1,27 @@
+package configs
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestTimersThatDoNotFit checks that a lease that is too short for an election gets a warning and no error, because
+// released versions accept it, and that the advice ends the warning.
+func TestTimersThatDoNotFit(t *testing.T) {
+	const file = `name: h1
+backends: [{name: h1, address: "10.0.0.1:5432"}]
+failover: {mode: external}
+watchdog:
+  listen: "*:9000"
+  secret_file: /secret
+  members: [{name: h1, address: "10.0.0.1:9000"}, {name: h2, address: "10.0.0.2:9000"}, {name: h3, address: "10.0.0.3:9000"}]
+  heartbeat: 2s
+`
+	const want = "watchdog.heartbeat: an election takes 2s to 6s, in which watchdog.lease (1s) runs out, which ends the sessions on the primary; set watchdog.lease to at least 10s"
+	if f := Parse("f", []byte(file)); len(f.Faults) > 0 || !strings.Contains(f.Warnings.Error(), want) {
+		t.Errorf("got the errors %v and the warnings %v, want only the warning %q", f.Faults, f.Warnings, want)
+	}
+	if f := Parse("f", []byte(file+"  lease: 10s\n")); len(f.Faults)+len(f.Warnings) > 0 {
+		t.Errorf("with the advised lease: got the errors %v and the warnings %v, want none", f.Faults, f.Warnings)
+	}
+}

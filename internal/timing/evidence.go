@@ -1,0 +1,62 @@
+package timing
+
+import "time"
+
+// ProbeExpiry returns the age at which a probe result is outdated, because the member's next probe should have
+// finished and been reported by then.
+func (t Timers) ProbeExpiry() time.Duration {
+	s := t.set
+	return s.ProbeInterval + s.ProbeTimeout + max(s.ProbeTimeout+time.Second/2, t.ReportInterval()+time.Second/4)
+}
+
+// ProbeDispute returns how long a switchover waits for probes that disagree to be repeated.
+func (t Timers) ProbeDispute() time.Duration { return 2 * t.set.ProbeInterval }
+
+// StopReport returns how long the leader waits, after a server has begun to refuse connections, for its agent to
+// report whether it crashed or was shut down. The agent notices the stop no earlier than the members do.
+func (Timers) StopReport() time.Duration { return 300 * time.Millisecond }
+
+// PathLost returns how long a member's packets to a server must remain unacknowledged before that member counts as
+// cut off from it. A single lost packet takes less time.
+func (Timers) PathLost() time.Duration { return minAbsence }
+
+// HostLost returns how long TCP packets must remain unacknowledged before a server's host counts as lost (S4). The
+// time is twice as long if the host has no member whose silence could confirm the loss.
+func (Timers) HostLost(hasMember bool) time.Duration {
+	if hasMember {
+		return time.Second
+	}
+	return 2 * time.Second
+}
+
+// HungAfter returns how long a server may fail to respond, while its processes do no work, before it counts as hung.
+func (t Timers) HungAfter() time.Duration { return t.set.HungAfter }
+
+// HostFrozen returns how long a host may only acknowledge TCP packets, while neither PostgreSQL nor pgproxy responds.
+func (t Timers) HostFrozen() time.Duration { return t.HungAfter() + time.Second }
+
+// HungWithoutAgent is like HungAfter, for a server whose processes no agent can inspect. It may merely be slow.
+func (Timers) HungWithoutAgent() time.Duration { return 30 * time.Second }
+
+// AfterPromotion returns the timers for a primary that was promoted the given time ago. HungAfter is tripled in the
+// first minute, because a new primary has cold caches and gets all clients at once.
+func (t Timers) AfterPromotion(ago time.Duration) Timers {
+	if ago < time.Minute {
+		t.set.HungAfter *= 3
+	}
+	return t
+}
+
+// DiskWait returns how long the primary may be unable to write before it is replaced, or 0 if it never is.
+func (t Timers) DiskWait() time.Duration { return t.set.DiskWait }
+
+// StandbyDisconnected returns how long a synchronous standby may be disconnected from the primary before commits
+// stop waiting for it.
+func (Timers) StandbyDisconnected() time.Duration { return time.Second }
+
+// StandbyConnect is like StandbyDisconnected, for a primary that has just been promoted or restarted.
+func (Timers) StandbyConnect() time.Duration { return 3 * time.Second }
+
+// StandbyUnreached returns how long a majority may fail to reach a synchronous standby before commits stop waiting
+// for it. The primary itself needs a minute (wal_sender_timeout) to notice that the standby's host is lost.
+func (Timers) StandbyUnreached() time.Duration { return 3 * time.Second }
