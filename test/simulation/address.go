@@ -15,12 +15,6 @@ const (
 
 	// idleBound is how long a host may keep the virtual IP while its pgproxy is dead or suspended (S8).
 	idleBound = addressLives + addressRenewed + 100*time.Millisecond
-	// formerBound is how long a former holder may keep the virtual IP. It keeps the IP until it learns of the
-	// new holder, or until first its lease and then the IP's lifetime expire.
-	formerBound = 3*time.Second + length + addressLives
-	// apartBound is how long the holder of the virtual IP may be cut off from a primary that all other
-	// members reach.
-	apartBound = 5 * time.Second
 )
 
 // address is the state of the virtual IP on a member's host. Its times are true time, because the kernel
@@ -77,7 +71,7 @@ func (s *sim) assertAddresses() {
 		case a.until <= s.now:
 		case s.now-a.seen > idleBound:
 			s.fail("S8: %s has had the address for %v, and its pgproxy does nothing", m.name, s.now-a.seen)
-		case (now == nil || now.Holder != m.name) && s.now-a.left > formerBound:
+		case (now == nil || now.Holder != m.name) && s.now-a.left > s.formerBound():
 			s.fail("S8: %s has the address, which was given to another %v ago", m.name, s.now-a.left)
 		}
 		if now != nil && now.Holder == m.name && s.shape.sites == nil { // a site may have no better holder
@@ -89,7 +83,7 @@ func (s *sim) assertAddresses() {
 // assertHolderReaches checks that the virtual IP does not stay on a host that cannot reach the primary,
 // provided that the leader reaches all members (S8).
 func (s *sim) assertHolderReaches(holder *member) {
-	state, leader := s.latest(), s.leader()
+	state, leader, apartBound := s.latest(), s.leader(), s.apartBound()
 	p := s.server(state.Primary)
 	if p == nil || leader == nil || leader == holder || holder.host == p.host || state.Operation != nil || !s.calm() ||
 		!p.writable() || p.delay > 0 || s.now-p.since < apartBound || s.now-s.changedPrimary() < apartBound {
@@ -122,16 +116,16 @@ func (s *sim) assertHeld(prev *cluster.State, c *cluster.Command, old bool) {
 	}
 	holder := s.memberNamed(a.Holder)
 	holder.address.left = s.now
-	if old || !s.calm() || !holder.up || holder.paused || holder.clock().Sub(holder.since) < reachBound || s.now-holder.resumed < reachBound {
+	if old || !s.calm() || !holder.up || holder.paused || holder.clock().Sub(holder.since) < s.reachBound() || s.now-holder.resumed < s.reachBound() {
 		return
 	}
-	for i := len(s.committed) - 1; i > 0 && s.now-s.changedAt[i] < length; i-- {
+	for i := len(s.committed) - 1; i > 0 && s.now-s.changedAt[i] < s.keys.Lease; i-- {
 		if !slices.Contains(s.committed[i].voters, holder.raft.id) {
 			return // the holder lost its disk and has only just become a voter again
 		}
 	}
 	for _, m := range s.members {
-		if !s.connected(holder.host, m.host, reachBound) {
+		if !s.connected(holder.host, m.host, s.reachBound()) {
 			return
 		}
 	}

@@ -11,7 +11,6 @@ const (
 	inspectEvery = 250 * time.Millisecond
 	stepTimeout  = 10 * time.Second
 	retryAfter   = time.Second
-	fenceAfter   = 10 * time.Second
 	restartWait  = 2 * time.Second
 	rewindTakes  = time.Second
 	rebuildTakes = 3 * time.Second
@@ -136,7 +135,7 @@ func (a *agent) view() real.View {
 		Disk: real.DiskView{Shared: a.m.keeper != nil, Usable: a.m.keeper != nil && a.m.keeper.usable()},
 		Now:  a.m.clock(), Backend: a.v.name, State: a.m.sim.mutant.seen(a.m.state, a.v.name, a.seen.Timeline), Server: a.seen, Files: files, Tried: a.tried,
 		Stopped: stopped, DownSince: a.down, NotStreamingSince: a.idle, QuorumUntil: later(a.m.holder.End(), a.m.since),
-		Managed: a.m.sim.mutant != neverFenced, FenceAfter: fenceAfter, RestartWait: restartWait, LostWAL: a.compare().Ahead != "",
+		Managed: a.m.sim.mutant != neverFenced, FenceAfter: a.m.sim.timers.FenceAfter(), RestartWait: restartWait, LostWAL: a.compare().Ahead != "",
 	}
 }
 
@@ -248,7 +247,7 @@ func (a *agent) next() {
 		return
 	}
 	asked := a.m.clock()
-	a.m.in(length, func() {
+	a.m.in(a.m.sim.timers.Confirmation(), func() {
 		if t.asking {
 			a.drop(t)
 		}
@@ -258,7 +257,7 @@ func (a *agent) next() {
 			return
 		}
 		again := real.Next(a.view())
-		if again.Action != step.Action || again.For != step.For || a.m.clock().Sub(asked) >= length {
+		if again.Action != step.Action || again.For != step.For || a.m.clock().Sub(asked) >= a.m.sim.timers.Confirmation() {
 			a.drop(t)
 			return
 		}

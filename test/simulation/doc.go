@@ -1,7 +1,7 @@
 // Package simulation runs whole clusters in virtual time and checks the safety rules S1 to S9 and S13 of
 // docs/dev/safety.md after every step.
 //
-// A schedule is one simulated run. Its seed determines the topology, the clocks, the delays, the faults and
+// A schedule is one simulated run. Its seed determines the topology, the timers, the clocks, the delays, the faults and
 // the order of all events. A schedule runs in one goroutine and reads no real clock, so the same seed always
 // gives the same run. A violation is reported with its seed, which can be replayed with a trace (go test
 // ./test/simulation -seed=N -v). "True time" is the simulation's own clock; the clock of each member drifts
@@ -27,6 +27,7 @@
 //	address.go      the virtual IP on the members' hosts
 //	disks.go        one server on a DRBD disk (internal/testing/drbdpair), and the rules D1 to D4
 //	keeper.go       the DRBD manager on each host, with hung or killed steps and delayed requests
+//	timers.go       the default or drawn timers, and the rules' time bounds that follow from them
 //	faults.go       the timing of faults, and their repair at the end
 //	rules.go        the assertions, which use the true state of the models
 //	mutants.go      deliberate bugs that the assertions must detect; more are in disk_mutants.go

@@ -12,13 +12,9 @@ import (
 const (
 	reconcileEvery = 100 * time.Millisecond
 	reconcileGap   = 5 * time.Millisecond // minimum interval between reconciliations triggered by events
-	roundTimeout   = 400 * time.Millisecond
 	askEvery       = 1500 * time.Millisecond
 
-	healthInterval = time.Second
-	healthTimeout  = time.Second
-	healthRetries  = 1
-	hungAfter      = 3 * time.Second
+	healthRetries = 1
 )
 
 // leading is the leader's in-memory state.
@@ -60,11 +56,11 @@ type round struct {
 
 func (m *member) beginLeadership(term uint64) {
 	m.lease = leading{
-		grantor: lease.NewGrantor(length, term, m.raft.elected), acceptsSince: m.clock(),
+		grantor: lease.NewGrantor(m.sim.timers.Lease(), term, m.raft.elected), acceptsSince: m.clock(),
 		reports: map[string]cluster.Reported{}, heard: map[string]lastRequest{}, asked: map[string]time.Time{},
 	}
 	if m.sim.mutant == noWaitAfterElection {
-		m.lease.grantor = lease.NewGrantor(length, term, m.raft.elected.Add(-time.Hour))
+		m.lease.grantor = lease.NewGrantor(m.sim.timers.Lease(), term, m.raft.elected.Add(-time.Hour))
 	}
 	m.sim.trace("%s: its leadership begins, term %d", m.name, term)
 	m.nudge()
@@ -92,7 +88,7 @@ func (m *member) request(from *member, run int, number uint64, report cluster.Re
 	l := &m.lease
 	if !m.leads() || l.grantor == nil {
 		// this member cannot grant leases now, so the sender retries
-		m.send(from.raft.id, func(from *member) { from.in(length/32, from.nudge) })
+		m.send(from.raft.id, func(from *member) { from.in(m.sim.timers.ReportInterval()/8, from.nudge) })
 		return
 	}
 	h := l.heard[from.name]
@@ -152,7 +148,7 @@ func (m *member) beginRound() {
 			to.send(id, func(m *member) { m.echoed(r, voter) })
 		})
 	}
-	m.in(roundTimeout, func() {
+	m.in(m.sim.timers.Call()*4/5, func() {
 		r.expired = true
 		m.roundEnds(r)
 	})
@@ -235,9 +231,9 @@ func (m *member) input() failover.Input {
 		Now: m.clock(), Since: l.acceptsSince, Known: m.known, Self: m.name,
 		State: m.state, Reports: l.reports,
 		Backends: m.sim.specs(), Rule: m.sim.shape.rule,
-		Mode: failover.ModeManaged, Retries: healthRetries, Interval: healthInterval, Timeout: healthTimeout,
+		Mode: failover.ModeManaged, Retries: healthRetries, Interval: m.sim.keys.ProbeInterval, Timeout: m.sim.keys.ProbeTimeout, Lease: m.sim.keys.Lease,
 		StartWait: 10 * time.Second, RestartWait: 2 * time.Second, PromoteWait: 5 * time.Second,
-		StopWait: 4 * time.Second, HungAfter: hungAfter, Drain: 500 * time.Millisecond,
+		StopWait: 4 * time.Second, HungAfter: m.sim.keys.HungAfter, Drain: 500 * time.Millisecond,
 	}
 	for _, id := range m.raft.voters() {
 		in.Voters = append(in.Voters, name(id))

@@ -117,12 +117,12 @@ func (m *member) start() {
 	m.startRaft()
 	m.state, m.primarySince = s.states[m.raft.applied], m.clock()
 	m.known = failover.Known{}.Learn(&cluster.State{}, m.state, m.clock())
-	m.every(length/4, m.renew)
+	m.every(s.timers.ReportInterval(), m.renew)
 	m.startAddress()
 	m.everyServer(func(v *server) {
-		m.in(s.between(0, healthInterval), func() {
+		m.in(s.between(0, s.keys.ProbeInterval), func() {
 			m.probe(v, nil)
-			m.every(healthInterval, func() { m.probe(v, nil) })
+			m.every(s.keys.ProbeInterval, func() { m.probe(v, nil) })
 		})
 	})
 	if m.keeper != nil {
@@ -366,7 +366,7 @@ func (m *member) probe(v *server, then func()) {
 							g.heard = o.Evidence.Heard
 						}
 					}
-					if m.run == run && m.clock().Sub(asked) < healthTimeout {
+					if m.run == run && m.clock().Sub(asked) < m.sim.keys.ProbeTimeout {
 						if o.Role == cluster.RolePrimary && m.state.Primary == v.name {
 							m.seeSync(v, o, standbys)
 						}
@@ -376,5 +376,5 @@ func (m *member) probe(v *server, then func()) {
 			})
 		})
 	})
-	m.in(healthTimeout, func() { end(cluster.ProbeResult{Error: errTimeout.Error()}) })
+	m.in(m.sim.keys.ProbeTimeout, func() { end(cluster.ProbeResult{Error: errTimeout.Error()}) })
 }

@@ -92,7 +92,7 @@ func (m mutant) shape(h shape) shape {
 	case cutOffIsFit:
 		h.late, h.loss, h.pauses, h.lagging = 0, 0, 0, 0
 		h.servers, h.sync, h.switches, h.meddling = 2, "", true, false
-		h.links, h.faults, h.apart = true, 2, apartBound+3*time.Second
+		h.links, h.faults, h.apart = true, 2, 8*time.Second // longer than apartBound
 	case witnessIsFit:
 		h.servers, h.sync = 2, ""
 	case changeNotRecorded, shownIsInForce, spareNames, warningOverlooked:

@@ -9,11 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-const (
-	heartbeatEvery  = 60 * time.Millisecond
-	electionTimeout = 200 * time.Millisecond
-	commitWithin    = 2 * time.Second // a leader exits if an entry takes longer to commit
-)
+const heartbeatEvery = 60 * time.Millisecond
 
 // entry is a Raft log entry. Entries are immutable and shared by the logs of all members, so they can be
 // compared by pointer.
@@ -112,7 +108,7 @@ func (m *member) startRaft() {
 }
 
 func (m *member) drawPatience() {
-	m.raft.patience = electionTimeout + m.sim.between(0, electionTimeout)
+	m.raft.patience = m.sim.timers.Heartbeat() + m.sim.between(0, m.sim.timers.Heartbeat())
 }
 
 func (m *member) tickRaft() {
@@ -213,7 +209,7 @@ func (m *member) askVotes(term uint64, pre bool) {
 // recently received a message from one.
 func (m *member) vote(candidate string, term, last uint64, size int, pre bool) bool {
 	r := &m.raft
-	if m.leads() || r.leader != "" && m.clock().Sub(r.heard) < electionTimeout {
+	if m.leads() || r.leader != "" && m.clock().Sub(r.heard) < m.sim.timers.Heartbeat() {
 		return false
 	}
 	if last < r.lastTerm() || last == r.lastTerm() && size < len(r.log) || term < r.term {
@@ -279,7 +275,7 @@ func (m *member) propose(c *cluster.Command, voters []string, done func(*cluster
 	r.log = append(slices.Clip(r.log), e)
 	r.proposals[e.number] = done
 	term := r.term
-	m.in(commitWithin, func() {
+	m.in(m.sim.timers.LeaderWrite(), func() {
 		if m.leads() && r.term == term && r.proposals[e.number] != nil {
 			m.sim.trace("%s: entry %d is not committed in time", m.name, e.number)
 			m.crash()

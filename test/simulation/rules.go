@@ -8,16 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-const (
-	// confirmBound is how long a confirmation from the leader stays valid, allowing for clock drift (S3).
-	confirmBound = length * 102 / 100
-	// reachBound is how long a member must have been able to reach a server before it is wrong to consider
-	// that server lost. It exceeds the time for which any probe result is considered fresh (S4).
-	reachBound = 4 * time.Second
-	// fenceBound is how long the recorded primary may accept writes while its host is cut off (S7).
-	fenceBound = fenceAfter*102/100 + fenceTakes
-	fenceTakes = 3 * time.Second
-)
+// fenceTakes is how long a demotion may take after failover.fence_after, including the rest of a default lease.
+const fenceTakes = 3 * time.Second
 
 // truth holds the facts that the assertions need and that no member knows.
 type truth struct {
@@ -138,6 +130,7 @@ func (s *sim) assertStep(a *agent, step real.Step) {
 // assertFenced checks that a primary that has been cut off for fenceBound accepts no writes, even from
 // clients that connect directly (S7).
 func (s *sim) assertFenced(a *agent) {
+	fenceBound := s.fenceBound()
 	if s.disks == nil && a.v.writable() && a.v.name == a.m.state.Primary && s.alone(a.m.host, fenceBound) && a.m.clock().Sub(a.m.since) > fenceBound && s.now-a.v.since > fenceTakes {
 		s.fail("S7: %s has heard nobody for %v, and its server takes writes", a.m.name, fenceBound)
 	}
@@ -160,7 +153,7 @@ func (s *sim) heldRecently(is func(*cluster.State) bool) bool {
 		if is(s.states[i]) {
 			return true
 		}
-		if s.now-s.changedAt[i] > confirmBound {
+		if s.now-s.changedAt[i] > s.confirmBound() {
 			return false
 		}
 	}
@@ -198,7 +191,7 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	case cluster.KindAbandon: // the abandoned candidate may still finish its promotion, but is never used
 		delete(s.truth.promotions, s.server(c.Backend))
 	case cluster.KindClearPrimary:
-		if v := s.server(prev.Primary); v.writable() && v.timeline == prev.Timeline && s.now-v.since > reachBound {
+		if v := s.server(prev.Primary); v.writable() && v.timeline == prev.Timeline && s.now-v.since > s.reachBound() {
 			s.fail("S4: %s is no longer the primary, and was one all the time: %s", prev.Primary, c)
 		}
 	default:
@@ -217,7 +210,7 @@ func (s *sim) assertLost(backend string) {
 	voters := s.committed[len(s.committed)-1].voters
 	var reach []string
 	v := s.server(backend)
-	if !v.up || v.frozen && s.now-v.frozenAt >= hungAfter-time.Second || s.now-v.since < reachBound {
+	if !v.up || v.frozen && s.now-v.frozenAt >= s.keys.HungAfter-time.Second || s.now-v.since < s.reachBound() {
 		return
 	}
 	s.assertCause(v, voters)
@@ -229,7 +222,7 @@ func (s *sim) assertLost(backend string) {
 		if !m.up || m.paused || g == nil || !slices.Contains(voters, m.raft.id) {
 			continue
 		}
-		if s.connected(m.host, v.host, reachBound) && m.clock().Sub(m.since) > reachBound && s.now-g.failed > reachBound && g.result.Alive && m.clock().Sub(g.at) < 2*healthInterval {
+		if s.connected(m.host, v.host, s.reachBound()) && m.clock().Sub(m.since) > s.reachBound() && s.now-g.failed > s.reachBound() && g.result.Alive && m.clock().Sub(g.at) < 2*s.keys.ProbeInterval {
 			reach = append(reach, m.name)
 		}
 	}
@@ -243,7 +236,7 @@ func (s *sim) assertLost(backend string) {
 func (s *sim) assertCause(v *server, voters []string) {
 	near := 0
 	for _, m := range s.members {
-		if slices.Contains(voters, m.raft.id) && s.connected(m.host, v.host, reachBound) {
+		if slices.Contains(voters, m.raft.id) && s.connected(m.host, v.host, s.reachBound()) {
 			near++
 		}
 	}
@@ -286,7 +279,7 @@ func (s *sim) assertDecision(m *member, commands []cluster.Command) {
 			v := s.server(b.Name)
 			l := m.lease.reports[b.Agent].Local
 			if b.Rebuild || b.Recovery != nil || b.Name == abandoned || b.Status == cluster.StatusDetached || l == nil || l.Marker || l.Operation != o.ID || !l.Detached ||
-				!state.Ancestor(v.timeline, v.end()) || m.clock().Sub(m.lease.reports[b.Agent].At) > length/2 {
+				!state.Ancestor(v.timeline, v.end()) || m.clock().Sub(m.lease.reports[b.Agent].At) > s.keys.Lease/2 {
 				continue
 			}
 			if len(v.log) > len(best.log) {

@@ -6,10 +6,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
-
-// length is the duration of every lease.
-const length = time.Second
 
 // sim is the state of one simulated run (a schedule). Times of type time.Duration are true time since the
 // start of the run. Each member also has its own drifting clock.
@@ -20,6 +18,8 @@ type sim struct {
 	now    time.Duration
 	queue  queue
 	shape  shape
+	keys   timing.Settings // the timers in the configuration of all members
+	timers timing.Timers
 	net    network
 	links  *links // the members' second network, or nil if there is none
 
@@ -75,7 +75,13 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	consumes, seed := seed&consumerSeeds != 0, seed&^consumerSeeds
 	upgrades, seed := seed&upgradeSeeds != 0, seed&^upgradeSeeds
 	sites, seed := seed&siteSeeds != 0, seed&^siteSeeds
+	drawn, seed := seed&timerSeeds != 0, seed&^timerSeeds
 	s := &sim{seed: seed, mutant: m, rng: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), out: out}
+	if s.keys = defaultTimers(); drawn {
+		s.keys = drawTimers(seed)
+	}
+	s.timers = timing.New(s.keys)
+	s.trace("timers: %+v", s.keys)
 	s.shape = s.drawShape()
 	s.shape.rule = s.drawRule()
 	s.shape.excludes, s.shape.restores = excludes, restores

@@ -77,6 +77,11 @@ func TestSchedules(t *testing.T) {
 	for n := range count / 16 {
 		more = append(more, siteSeeds+uint64(n)+*first, siteSeeds+guaranteedSeeds+uint64(n)+*first, siteSeeds+excludingSeeds+guaranteedSeeds+uint64(n)+*first)
 	}
+	for n := range count / 16 {
+		for _, kind := range []uint64{0, guaranteedSeeds, diskSeeds, consumerSeeds + guaranteedSeeds, upgradeSeeds} {
+			more = append(more, timerSeeds+kind+uint64(n)+*first)
+		}
+	}
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
 			for failed.Load() < int64(*most) {
@@ -125,7 +130,7 @@ func TestSchedules(t *testing.T) {
 
 // TestSeedDecides checks that two runs with the same seed produce the same trace.
 func TestSeedDecides(t *testing.T) {
-	for _, seed := range []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, diskSeeds + 1} {
+	for _, seed := range []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, diskSeeds + 1, timerSeeds + 1} {
 		one, two := trace(seed), trace(seed)
 		for i := range min(len(one), len(two)) {
 			if one[i] != two[i] {
