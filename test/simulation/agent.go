@@ -233,6 +233,10 @@ func (a *agent) next() {
 	if step.Action == real.ActionNone || step.Action == real.ActionStartPrimary && a.compare().Pending {
 		return
 	}
+	// The real agent sees no cluster state until its member has caught up. The model tries the other steps on an old one too.
+	if step.Action == real.ActionSwitchVersion && a.m.holder.End().IsZero() {
+		return
+	}
 	t := &task{step: step, asking: true}
 	a.task = t
 	begin := func() {

@@ -210,6 +210,7 @@ func (d *disks) assertTakeover() {
 	s.members[old.host].crash()
 	old.crash()
 	for late := s.now + takeoverBound; s.violation == nil; s.step() {
+		s.members[old.host].crash() // a late repair of an earlier fault may have started it
 		if p := s.latest().Primary; p != "" && p != old.name {
 			return
 		}
