@@ -3,8 +3,12 @@ package watchdog
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net/http/httptrace"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -28,9 +32,47 @@ func callLeader[A any](ctx context.Context, w *Watchdog, verb string, q any, her
 		// Raft names this member as the leader, but its leadership is not ready yet or has just ended.
 		return answer, ErrNotLeader
 	}
-	err := w.caller.call(ctx, to, verb, q, &answer)
+	call := w.sendCommand
+	if slices.Contains(repeatableCalls, verb) {
+		call = w.caller.call
+	}
+	err := call(ctx, to, verb, q, &answer)
 	return answer, err
 }
+
+// sendCommand is like caller.call, for a request to the leader that must not arrive twice. It returns an
+// *unsentError if it got no connection. It stops connecting when the leader changes, because a lost host would
+// not even refuse the connection.
+func (w *Watchdog) sendCommand(ctx context.Context, leader raft.ServerAddress, verb string, in, out any) error {
+	// net/http asks for a second connection only if it has written nothing to the first.
+	var connecting atomic.Bool
+	ctx, cancel := context.WithCancel(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn: func(string) { connecting.Store(true) },
+		GotConn: func(httptrace.GotConnInfo) { connecting.Store(false) },
+	}))
+	defer cancel()
+	defer w.onNewLeader(ctx, leader, func() {
+		if connecting.Load() {
+			cancel()
+		}
+	})()
+	err := w.caller.call(ctx, leader, verb, in, out)
+	if err != nil && connecting.Load() {
+		return &unsentError{err}
+	}
+	return err
+}
+
+// unsentError means that the leader has received no part of a request. It counts as ErrNoLeader.
+type unsentError struct{ cause error }
+
+// Error implements error.
+func (e *unsentError) Error() string {
+	return fmt.Sprintf("the leader is unreachable (%v); nothing was changed, so repeat the command when pgproxy watchdog shows a new leader", e.cause)
+}
+
+// Unwrap returns ErrNoLeader. It hides the cause, because callers take a timeout for an unknown outcome.
+func (e *unsentError) Unwrap() error { return ErrNoLeader }
 
 // callLeaderWithRetry is like callLeader, but retries for up to Timers.LeaderSearch while there is no leader to
 // handle the request.
