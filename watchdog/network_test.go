@@ -12,7 +12,7 @@ import (
 )
 
 // network is an in-memory network. Real sockets cannot be used, because time does not advance in a
-// testing/synctest bubble while a goroutine reads from one. The network has no loss or latency. Like TCP, it
+// testing/synctest bubble while a goroutine reads from one. The network has no loss. Like TCP, it
 // holds back data on a cut link until the link heals.
 type network struct {
 	mu      sync.Mutex
@@ -20,6 +20,7 @@ type network struct {
 	aliases map[string]alias // by address
 	streams []*stream
 	cuts    map[[2]string]bool // keyed by source and destination host
+	latency time.Duration      // in each direction; set it before the first connection
 }
 
 type port struct {
@@ -55,6 +56,11 @@ type alias struct{ hostport, prefix string }
 // dialer returns a replacement for net.Dialer.DialContext on the given host.
 func (n *network) dialer(host string) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, _, hostport string) (net.Conn, error) {
+		if n.latency > 0 {
+			if sleep(ctx, 2*n.latency); ctx.Err() != nil { // TCP's handshake
+				return nil, ctx.Err()
+			}
+		}
 		n.mu.Lock()
 		a := n.aliases[hostport]
 		p, open := n.ports[cmp.Or(a.hostport, hostport)]
@@ -100,8 +106,9 @@ type stream struct {
 	link     [2]string // source and destination host
 	changed  *sync.Cond
 	data     []byte
-	ended    bool // closed by the sender
-	closed   bool // closed by the receiver
+	underway []byte // sent less than the latency ago
+	ended    bool   // closed by the sender
+	closed   bool   // closed by the receiver
 	deadline time.Time
 	expiry   *time.Timer
 }
@@ -135,7 +142,7 @@ func (c *memoryConn) Read(b []byte) (int, error) {
 			n := copy(b, s.data)
 			s.data = s.data[n:]
 			return n, nil
-		case s.ended:
+		case s.ended && len(s.underway) == 0:
 			return 0, io.EOF
 		}
 		s.changed.Wait()
@@ -150,9 +157,24 @@ func (c *memoryConn) Write(b []byte) (int, error) {
 	if s.ended {
 		return 0, net.ErrClosed
 	}
-	s.data = append(s.data, b...)
+	size := len(b)
+	s.underway = append(s.underway, b...)
+	if s.network.latency == 0 {
+		s.arrive(size)
+		return size, nil
+	}
+	time.AfterFunc(s.network.latency, func() {
+		s.network.mu.Lock()
+		defer s.network.mu.Unlock()
+		s.arrive(size)
+	})
+	return size, nil
+}
+
+// arrive passes the oldest bytes that are underway to the receiver.
+func (s *stream) arrive(size int) {
+	s.data, s.underway = append(s.data, s.underway[:size]...), s.underway[size:]
 	s.changed.Broadcast()
-	return len(b), nil
 }
 
 func (c *memoryConn) Close() error {

@@ -138,6 +138,10 @@ const laboratory = "cmd/pgproxy-demo"
 // directory.
 var testImports = append([]string{"internal/diagnosis", "internal/pgwire", "internal/public", "test/document"}, testOnly...)
 
+// wiringTests lists the test files that connect components as cmd/pgproxy does, with their additional imports. The
+// cluster in virtual time cannot be below test/, because it replaces the watchdog's unexported network and disk.
+var wiringTests = map[string][]string{"watchdog/virtual_host_test.go": {"failover", "internal/outcome", "pcp"}}
+
 // pure lists the files that must not do I/O, read the clock or start goroutines, with the reason. All their
 // input is passed in, so scripts and fuzzers can drive them.
 var pure = map[string]string{
@@ -251,7 +255,7 @@ func TestImportsPointDownward(t *testing.T) {
 			may = rule.may
 		}
 		if s.test {
-			may = slices.Concat(may, testImports)
+			may = slices.Concat(may, testImports, wiringTests[s.name])
 		}
 		for _, spec := range s.ast.Imports {
 			imported, err := strconv.Unquote(spec.Path.Value)
