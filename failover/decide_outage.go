@@ -13,9 +13,6 @@ const (
 	// causeUpdateInterval is the minimum time between updates of an outage's cause, because each update
 	// creates an event.
 	causeUpdateInterval = 5 * time.Second
-	// maxCommitAge is how recent a commit must be to end an outage. During an outage every member probes more
-	// often than that.
-	maxCommitAge = 3 * time.Second
 	// lookbackWindow is how long after its election a leader checks whether clients could not write before
 	// the election. Without a leader, such an outage could not be recorded at the time.
 	lookbackWindow = 10 * time.Second
@@ -83,7 +80,7 @@ func (p *pass) writeStatus() (g writeGap, failing, proven bool) {
 		} else if r, ok := p.in.Reports[a.Holder]; ok && p.in.present(a.Holder) {
 			// A recent commit proves nothing if the member's next write probe has been running for a whole
 			// tick, because that probe may be hanging.
-			committed := r.CommittedAfter(p.in.Now.Add(-maxCommitAge)) && r.Outcome.Probing < tick
+			committed := r.CommittedAfter(p.in.Now.Add(-timing.RecentCommit)) && r.Outcome.Probing < tick
 			// Members run no write probes while the primary is paused, so no commit is required then.
 			proven = proven || committed || p.state.Paused != nil
 		}

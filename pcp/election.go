@@ -13,10 +13,10 @@ import (
 // electionPoll is the time between two checks of a command that waits for an election.
 const electionPoll = 100 * time.Millisecond
 
-// outlastElection calls try until it returns true, or until a call that began after Timers.ElectionWait has failed. An
+// outlastElection calls try until it returns true, or until a call that began after wait has failed. An
 // earlier call may have spent all that time on a lost leader. The error is that of ctx.
-func (d *Deps) outlastElection(ctx context.Context, try func() bool) error {
-	for late := time.Now().Add(d.Timers.ElectionWait()); ctx.Err() == nil; {
+func outlastElection(ctx context.Context, wait time.Duration, try func() bool) error {
+	for late := time.Now().Add(wait); ctx.Err() == nil; {
 		if last := time.Now().After(late); try() || last {
 			break
 		}
@@ -32,7 +32,7 @@ func (d *Deps) outlastElection(ctx context.Context, try func() bool) error {
 // command fails with a known outcome instead of timing out.
 func (s *Server) requireQuorum(ctx context.Context) error {
 	var w WatchdogStatus
-	err := s.deps.outlastElection(ctx, func() bool {
+	err := outlastElection(ctx, s.deps.Timers.ElectionWait(), func() bool {
 		w = s.deps.Watchdog()
 		return w.Quorum && w.Leader != ""
 	})
@@ -57,9 +57,9 @@ func (d *Deps) awaitReports(ctx context.Context) (reports map[string]cluster.Rep
 		return err == nil
 	}
 	silent := func(m MemberStatus) bool { return m.State != stateNotMember && reports[m.Name].At.IsZero() }
-	canceled := d.outlastElection(ctx, fetch)
+	canceled := outlastElection(ctx, d.Timers.ElectionWait(), fetch)
 	if err == nil && fetches > 1 {
-		canceled = d.outlastElection(ctx, func() bool { return fetch() && !slices.ContainsFunc(d.Watchdog().Members, silent) })
+		canceled = outlastElection(ctx, d.Timers.CatchUpWait(), func() bool { return fetch() && !slices.ContainsFunc(d.Watchdog().Members, silent) })
 	}
 	return reports, cmp.Or(canceled, err)
 }
@@ -72,7 +72,7 @@ func (s *Server) awaitAgents(ctx context.Context, backends ...*cluster.Backend) 
 			return conflict("%s has no agent", b.Name)
 		}
 	}
-	canceled := s.deps.outlastElection(ctx, func() bool {
+	canceled := outlastElection(ctx, s.deps.Timers.ElectionWait(), func() bool {
 		var reports map[string]cluster.Reported
 		if reports, err = s.deps.reports(ctx); err != nil {
 			return false

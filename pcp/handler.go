@@ -121,12 +121,12 @@ func (s *Server) verbs() map[string]verb {
 	}
 }
 
-// awaitState wraps a command so that it first waits up to Timers.ElectionWait for this member's cluster state to be
+// awaitState wraps a command so that it first waits up to Timers.CatchUpWait for this member's cluster state to be
 // current. A member that is still replaying its Raft log after startup, or that has lost contact with the
 // majority, would otherwise validate the command against a stale state.
 func (s *Server) awaitState(run verb) verb {
 	return func(ctx context.Context, r *request) error {
-		late := time.NewTimer(s.deps.Timers.ElectionWait())
+		late := time.NewTimer(s.deps.Timers.CatchUpWait())
 		defer late.Stop()
 		if err := s.awaitMajority(ctx, late.C); err != nil {
 			return err

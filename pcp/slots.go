@@ -57,7 +57,7 @@ func shownSlots(state *cluster.State, slots []cluster.SlotCopies) []Slot {
 func (d *Deps) currentSlots(ctx context.Context) ([]cluster.SlotCopies, error) {
 	slots, err := d.askSlots(ctx)
 	// Give the leader time to record a new slot. Only the record says whether it is protected.
-	for late := time.Now().Add(d.Timers.ElectionWait()); err == nil && time.Now().Before(late); {
+	for late := time.Now().Add(d.Timers.CatchUpWait()); err == nil && time.Now().Before(late); {
 		changed, state := d.Cluster.Changed(), d.Cluster.State()
 		if !d.Managed || state.Format < cluster.Release110 || !slices.ContainsFunc(slots, func(s cluster.SlotState) bool {
 			return !s.Invalid && state.Logical.Slot(s.Name).Name == ""

@@ -68,7 +68,7 @@ type unsentError struct{ cause error }
 
 // Error implements error.
 func (e *unsentError) Error() string {
-	return fmt.Sprintf("the leader is unreachable (%v); nothing was changed, so repeat the command when pgproxy watchdog shows a new leader", e.cause)
+	return fmt.Sprintf("the leader is unreachable (%v); repeat the command when pgproxy watchdog shows a new leader", e.cause)
 }
 
 // Unwrap returns ErrNoLeader. It hides the cause, because callers take a timeout for an unknown outcome.

@@ -46,7 +46,7 @@ func TestCommandBeforeSlowElection(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := follower.Propose(ctx, configure("x"))
-		if !errors.Is(err, ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "nothing was changed") {
+		if !errors.Is(err, ErrNoLeader) || errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "repeat the command") {
 			t.Errorf("got %v, want ErrNoLeader, and no timeout with an unknown outcome", err)
 		}
 		g.next(old)

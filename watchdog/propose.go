@@ -178,7 +178,10 @@ func (w *Watchdog) Confirm(ctx context.Context, c Check) error {
 	asked := w.suspendClock.Now()
 	ctx, cancel := context.WithTimeout(ctx, w.timers.Confirmation())
 	defer cancel()
-	defer w.onNewLeader(ctx, w.leaderAddress(), cancel)() // with a long lease, a lost leader would hold up the agent
+	// With a long lease, a lost leader would hold up the agent.
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	defer w.onNewLeader(ctx, w.leaderAddress(), func() { abort(errors.New("the leader has changed")) })()
 	_, err := callLeader(ctx, w, "confirm", c, func(ctx context.Context, l *leadership) (struct{}, error) {
 		return struct{}{}, l.check(ctx, c)
 	})

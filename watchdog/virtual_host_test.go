@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/outcome"
+	"github.com/pgproxy/pgproxy/internal/timing"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -60,6 +61,9 @@ func (s stallingLog) StoreLogs(l []*raft.Log) error {
 // stall blocks the writes to the host's Raft log, and returns when they continue.
 func (h *virtualHost) stall(length time.Duration) {
 	h.stalled.begin(length)
+	// An idle leader writes too rarely for a short stall to matter. The goroutine ends with Raft at the latest.
+	n := h.g.leader().node.Load()
+	go n.write(func() raft.Future { return n.raft.Barrier(length) })
 	h.stalled.wait()
 }
 
@@ -123,19 +127,29 @@ func (h *virtualHost) crash() {
 	h.cluster.must(h.stop())
 }
 
-// shutDown ends the host's pgproxy in order: it gives up its virtual IPs, then the leadership, and then its vote.
+// shutDown ends the host's pgproxy in order: it gives up its virtual IPs, then the leadership, and then its vote. As in
+// cmd/pgproxy, a step that fails or takes too long is left out.
 func (h *virtualHost) shutDown() {
-	c := h.cluster
 	h.leaving.Store(true)
 	h.Nudge()
-	c.until(h.name+" has given up its virtual IPs", func() bool {
-		return !slices.ContainsFunc(h.State().Addresses, func(a cluster.Address) bool { return a.Holder == h.name })
-	})
-	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
-	defer cancel()
-	c.must(h.Transfer(ctx))
-	c.must(h.Leave(ctx))
+	for _, step := range []func(context.Context) error{h.awaitMove, h.Transfer, h.Leave} {
+		ctx, cancel := context.WithTimeout(context.Background(), timing.HandoverWait)
+		if err := step(ctx); err != nil {
+			h.g.t.Logf("%s stops anyway: %v", h.name, err)
+		}
+		cancel()
+	}
 	h.crash()
+}
+
+// awaitMove waits until the host holds no virtual IP.
+func (h *virtualHost) awaitMove(ctx context.Context) error {
+	for s := h.State(); slices.ContainsFunc(s.Addresses, func(a cluster.Address) bool { return a.Holder == h.name }); s = h.State() {
+		if err := h.waitEpoch(ctx, s.Epoch+1); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // virtualProcess is one run of a host's pgproxy. It implements failover.Watchdog.

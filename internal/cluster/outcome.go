@@ -90,16 +90,6 @@ func (f *Failure) LoginRefused() bool {
 // Reports holds the latest report of each member, by member name.
 type Reports map[string]Reported
 
-const (
-	// hangsAfter is how long a member's write probes must hang before the member itself is considered broken.
-	// It is longer than timing.OutageAfter, so that a member on a host that is merely overloaded is not blamed too
-	// early.
-	hangsAfter = 2 * timing.OutageAfter
-	// settleTime is how long a member must have been able to write again after a failure before its success
-	// counts against another member that still fails.
-	settleTime = 2 * time.Second
-)
-
 // Stale reports whether the report is outdated.
 func (r Reported) Stale(now time.Time) bool { return now.Sub(r.At) >= timing.StaleReport }
 
@@ -126,7 +116,7 @@ func (all Reports) CannotServe(member string, now time.Time) string {
 		return ""
 	case f.LoginRefused():
 		return f.Backend + " refuses this member's monitor role"
-	case f.Hangs && f.Probed < hangsAfter, !f.Hangs && affectsAllMembers(f.SQLState), !all.othersWrite(member, r.At.Add(-f.Probed), now):
+	case f.Hangs && f.Probed < timing.WriteProbeHangs, !f.Hangs && affectsAllMembers(f.SQLState), !all.othersWrite(member, r.At.Add(-f.Probed), now):
 		return ""
 	}
 	return "its " + string(f.Step) + " on " + f.Backend + " fails, while other members can write"
@@ -140,11 +130,11 @@ func affectsAllMembers(code string) bool {
 }
 
 // othersWrite reports whether another member has committed after the given time. A member that recovered less
-// than settleTime ago does not count.
+// than timing.WritesSettled ago does not count.
 func (all Reports) othersWrite(member string, after, now time.Time) bool {
 	for name, r := range all {
 		o := r.Outcome
-		if name != member && now.Sub(r.At) < timing.StaleReport && r.CommittedAfter(after) && !o.Assumed && (o.Failure == nil || o.Failure.Ended >= settleTime) {
+		if name != member && now.Sub(r.At) < timing.StaleReport && r.CommittedAfter(after) && !o.Assumed && (o.Failure == nil || o.Failure.Ended >= timing.WritesSettled) {
 			return true
 		}
 	}

@@ -67,7 +67,7 @@ func (all Reports) aloneWithoutPatroni(member string, now time.Time) bool {
 	}
 	for _, other := range all {
 		o := other.Outcome
-		if p := other.Patroni; p != nil && p.Leader != "" && now.Sub(other.At) < timing.StaleReport && o != nil && (o.Failure == nil || o.Failure.Ended >= settleTime) {
+		if p := other.Patroni; p != nil && p.Leader != "" && now.Sub(other.At) < timing.StaleReport && o != nil && (o.Failure == nil || o.Failure.Ended >= timing.WritesSettled) {
 			return true
 		}
 	}

@@ -2,6 +2,20 @@ package timing
 
 import "time"
 
+// These durations are the same for every configuration, because members apply them to each other's reports.
+const (
+	// WriteProbeHangs is how long a member's write probes must hang before the member itself is considered broken.
+	// It is longer than OutageAfter, so that a member on a host that is merely overloaded is not blamed too early.
+	WriteProbeHangs = 2 * OutageAfter
+	// WritesSettled is how long a member must have been able to write again after a failure before its success
+	// counts against another member that still fails.
+	WritesSettled = 2 * time.Second
+	// RecentCommit is how recent a commit must be to end an outage. During an outage every member probes more often.
+	RecentCommit = 3 * time.Second
+	// StandbyStalled is how long a standby may confirm no WAL, while WAL is waiting for it, before it counts as stalled.
+	StandbyStalled = 3 * time.Second
+)
+
 // ProbeExpiry returns the age at which a probe result is outdated, because the member's next probe should have
 // finished and been reported by then.
 func (t Timers) ProbeExpiry() time.Duration {

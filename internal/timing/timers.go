@@ -49,11 +49,15 @@ func (Timers) LeaderWrite() time.Duration { return 2 * time.Second }
 // Election returns the longest time from the loss of a leader to the first round of votes.
 func (t Timers) Election() time.Duration { return 3 * t.Heartbeat() }
 
-// ElectionWait returns how long an operator's command waits for a leader, for a member's report, or for the cluster
-// state to catch up. It covers several rounds of votes, as far as CommandTimeout allows.
+// ElectionWait returns how long an operator's command waits for a leader. It covers several rounds of votes, as far
+// as CommandTimeout allows.
 func (t Timers) ElectionWait() time.Duration {
 	return min(max(10*t.Heartbeat(), 2*time.Second), CommandTimeout-2*time.Second)
 }
+
+// CatchUpWait returns how long an operator's command waits for the members' first reports to a new leader, or for the
+// cluster state to catch up.
+func (Timers) CatchUpWait() time.Duration { return 2 * MaxReportInterval }
 
 // LeaderSearch returns how long a member repeats a command that no leader has received.
 func (t Timers) LeaderSearch() time.Duration { return t.ElectionWait() + time.Second }
@@ -61,6 +65,10 @@ func (t Timers) LeaderSearch() time.Duration { return t.ElectionWait() + time.Se
 // CommandTimeout is how long an operator's command waits for one change of the cluster. It is fixed, because the
 // released command-line clients give up after 30 s.
 const CommandTimeout = 10 * time.Second
+
+// HandoverWait limits each wait of a member that stops in order: for its virtual IPs to move, for the transfer of the
+// leadership, and for handing back its vote. It is fixed, because systemd limits the whole stop.
+const HandoverWait = 3 * time.Second
 
 // Lease returns the length of the leases that this member grants as the leader (S1).
 func (t Timers) Lease() time.Duration { return cmp.Or(t.set.Lease, DefaultLease) }

@@ -26,7 +26,7 @@ func TestDefaults(t *testing.T) {
 		}
 	}
 	wantMillis := map[string]int64{
-		"Heartbeat": 200, "LeaderLease": 200, "LeaderWrite": 2000, "Election": 600, "ElectionWait": 2000, "LeaderSearch": 3000,
+		"Heartbeat": 200, "LeaderLease": 200, "LeaderWrite": 2000, "Election": 600, "ElectionWait": 2000, "LeaderSearch": 3000, "CatchUpWait": 2000,
 		"Lease": 1000, "ReportInterval": 250, "Call": 500, "NestedCall": 333, "Confirmation": 1000, "MaxRoundTrip": 100, "FenceAfter": 10000,
 		"Absent": 700, "FirstReport(false)": 150, "FirstReport(true)": 700, "FirstAgentReport": 700, "FirstPrimaryReport": 300,
 		"FirstPrimaryProbe": 2000, "FirstHandover": 2000, "Rejoin": 3000, "ProcessEnded": 500, "RequestGap": 666, "Disconnected": 1000,
@@ -103,7 +103,7 @@ func TestCheck(t *testing.T) {
 		{0, 0, ""},
 		{8 * time.Second, 40 * time.Second, ""},
 		{time.Second, 0, "which ends the sessions on the primary; set watchdog.lease to at least 5s"},
-		{8 * time.Second, 12 * time.Second, "which demotes the primary; set watchdog.lease to at least 40s"},
+		{8 * time.Second, 12 * time.Second, "lets its agent demote it; set watchdog.lease to at least 40s"},
 	} {
 		err := New(Settings{Heartbeat: c.heartbeat, Lease: c.lease, FenceAfter: 10 * time.Second}).Check()
 		if (err == nil) != (c.want == "") || err != nil && !strings.HasSuffix(err.Error(), c.want) {

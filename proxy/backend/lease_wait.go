@@ -5,11 +5,12 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // leaseWait is how long logins wait after the monitor has first found the member without a lease. A member learns of
 // a new primary shortly before it receives the lease. A member that stays without one refuses logins at once.
-const leaseWait = time.Second
+const leaseWait = timing.MaxReportInterval
 
 // noTermError is an error of Deps.Term, with the time at which these errors began.
 type noTermError struct {

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -16,7 +16,7 @@ import (
 
 // moveWait limits each of the waits during a shutdown: for the virtual IPs to move, for the leadership
 // transfer, and for handing back the vote.
-const moveWait = 3 * time.Second
+const moveWait = timing.HandoverWait
 
 // releaseAddresses lets the leader move this member's virtual IPs before a shutdown. It first lets the
 // transactions on those IPs finish. If no other member is available, the IPs stay and all sessions finish,

@@ -13,11 +13,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
-
-// stallTimeout is how long a standby may confirm no WAL, while WAL is waiting for it, before it counts as
-// stalled.
-const stallTimeout = 3 * time.Second
 
 // senderWatch is the state that the agent keeps between two checks of the WAL senders.
 type senderWatch struct {
@@ -44,7 +41,7 @@ func (k *Keeper) watchSenders(ctx context.Context, w *senderWatch, v *plan.Guara
 	if commit != w.commit || commit == "" {
 		w.commit, w.commitSince = commit, now
 	}
-	w.stalls = w.stalls.next(v.Senders, flushed, now.Sub(w.commitSince) >= stallTimeout, now)
+	w.stalls = w.stalls.next(v.Senders, flushed, now.Sub(w.commitSince) >= timing.StandbyStalled, now)
 	for i := range v.Senders {
 		v.Senders[i].Stalled = w.stalls.stalled(&v.Senders[i], now)
 	}
@@ -88,7 +85,7 @@ type progress struct {
 }
 
 // next returns the progress updated with a new observation of the senders. flushed is the primary's flushed
-// WAL position. commitWaits is true if a commit has waited for a standby for stallTimeout.
+// WAL position. commitWaits is true if a commit has waited for a standby for timing.StandbyStalled.
 func (all stalls) next(senders []plan.Sender, flushed cluster.LSN, commitWaits bool, now time.Time) stalls {
 	next := make(stalls, len(senders))
 	for _, s := range senders {
@@ -100,7 +97,7 @@ func (all stalls) next(senders []plan.Sender, flushed cluster.LSN, commitWaits b
 			p.replay, p.replaySince = s.Replay, now
 		}
 		switch {
-		case s.Replay >= p.replayTo && commitWaits && s.Priority > 0 && now.Sub(p.replaySince) >= stallTimeout:
+		case s.Replay >= p.replayTo && commitWaits && s.Priority > 0 && now.Sub(p.replaySince) >= timing.StandbyStalled:
 			p.replayTo = s.Flush
 		case s.Replay >= p.replayTo:
 			p.replayTo = 0
@@ -113,7 +110,7 @@ func (all stalls) next(senders []plan.Sender, flushed cluster.LSN, commitWaits b
 // stalled reports whether the receiver of s has stopped confirming WAL.
 func (all stalls) stalled(s *plan.Sender, now time.Time) bool {
 	p, known := all[s.PID]
-	return known && (now.Sub(p.flushSince) >= stallTimeout || p.replayTo != 0)
+	return known && (now.Sub(p.flushSince) >= timing.StandbyStalled || p.replayTo != 0)
 }
 
 // replayLags reports whether a synchronous standby has WAL that it is not replaying. Only then is it worth
