@@ -17,66 +17,48 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
-// addedInRelease120 lists the fields and values that level 9 lacks, in the form of testdata/released/9.txt. Add a
-// line only after you have made sure that no member writes the field or value while State.Format is below
-// Release120: Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
-var addedInRelease120 = []string{
-	"cluster.State sites,omitempty map[string]string",
-	"cluster.Command sites,omitempty map[string]string",
-	"cluster.SyncRule other_site,omitempty bool",
-	"cluster.CatchUp near,omitempty bool",
-	"cause.Code = fetching_for_site",
-	"cause.Code = no_remote_standby",
-	"cluster.Kind = sites",
-	"cluster.EventKind = site",
-	"cause.Code = refuses_logins",
-	"cause.Code = no_standby_admits",
-	"cause.Code = fetching_for_match",
-	"cluster.CatchUp limited,omitempty bool",
-	"cause.Code = certificate_rejected",
-	"cluster.Upgrade shared,omitempty *cluster.Shared",
-	"cluster.Upgrade crashed,omitempty bool",
-	"cluster.Upgrade old,omitempty *cluster.OldVersion",
-	"cluster.Upgrade downgraded,omitempty bool",
-	"cluster.OldVersion standby string",
-	"cluster.OldVersion timeline uint32",
-	"cluster.OldVersion history,omitempty []cluster.Fork",
-	"cluster.OldVersion primary_terms,omitempty []cluster.PrimaryTerm",
-	"cluster.OldVersion settings,omitempty map[string]string",
-	"cluster.Kind = downgrade",
-	"cause.Code = none_upgraded",
-	"cause.Code = downgraded",
-	"cluster.Upgrade link,omitempty string",
-	"cluster.Upgrade link_marked,omitempty bool",
-	"cause.Code = only_upgraded",
-	"cluster.Command from_primary,omitempty bool",
-	"cluster.Recovery from_primary,omitempty bool",
-}
+// frozenLevels lists the released format levels whose fields and values are in testdata/released/LEVEL.txt. Never edit
+// those files.
+var frozenLevels = []int{Release110, Release120}
 
-// TestLevel9IsFrozen compares the fields and values of State and Command with those of release 1.1.0. A member with
-// that release stops at a field or kind that it does not know. Never edit testdata/released/9.txt.
-func TestLevel9IsFrozen(t *testing.T) {
-	released, current := level9(t), make(map[string]bool)
+// unreleased lists the fields and values that no released level has, in the form of those files. Add a line only after
+// you have made sure that no member writes the field or value while State.Format is a released level:
+// Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
+var unreleased = []string{}
+
+// TestReleasedLevelsAreFrozen compares the fields and values of State and Command with those of the releases. A member
+// with such a release stops at a field or kind that it does not know.
+func TestReleasedLevelsAreFrozen(t *testing.T) {
+	current := make(map[string]bool)
 	describe(t, reflect.TypeFor[State](), current)
 	describe(t, reflect.TypeFor[Command](), current)
-	for _, line := range slices.Concat(released, addedInRelease120) {
-		if !current[line] {
-			t.Errorf("the encoding lacks %q, want it kept, because stored data may have it", line)
+	unlisted := maps.Clone(current)
+	check := func(level int, lines []string) {
+		for _, line := range lines {
+			if !current[line] {
+				t.Errorf("the encoding lacks %q, want it kept, because data of level %d may have it", line, level)
+			}
+			delete(unlisted, line)
 		}
-		delete(current, line)
 	}
-	for _, line := range slices.Sorted(maps.Keys(current)) {
-		t.Errorf("level 9 lacks %q, want it to require Release120 and to be listed in addedInRelease120", line)
+	for _, level := range frozenLevels {
+		check(level, frozenLines(t, level))
+	}
+	check(Format, unreleased)
+	for _, line := range slices.Sorted(maps.Keys(unlisted)) {
+		t.Errorf("the released levels lack %q, want it to require level %d and to be listed in the variable unreleased", line, Format)
 	}
 }
 
-// TestNewKindsNeedRelease120 checks that no kind of command that level 9 lacks can enter the Raft log at that level.
-func TestNewKindsNeedRelease120(t *testing.T) {
-	released := level9(t)
-	for kind := KindUnknown + 1; int(kind) < len(kindNames); kind++ {
-		got := Command{Kind: kind}.Known(&State{Format: Release110})
-		if want := slices.Contains(released, "cluster.Kind = "+kind.String()); got != want {
-			t.Errorf("Known(%q) at level 9 = %t, want %t; see requiredFormat", kind, got, want)
+// TestNewKindsNeedNewLevel checks that no kind of command that a released level lacks can enter the Raft log at that level.
+func TestNewKindsNeedNewLevel(t *testing.T) {
+	for _, level := range frozenLevels {
+		released := frozenLines(t, level)
+		for kind := KindUnknown + 1; int(kind) < len(kindNames); kind++ {
+			got := Command{Kind: kind}.Known(&State{Format: level})
+			if want := slices.Contains(released, "cluster.Kind = "+kind.String()); got != want {
+				t.Errorf("Known(%q) at level %d = %t, want %t; see requiredFormat", kind, level, got, want)
+			}
 		}
 	}
 }
@@ -89,9 +71,10 @@ func TestNewCauseNeedsRelease120(t *testing.T) {
 	}
 }
 
-func level9(t *testing.T) []string {
+// frozenLines returns the fields and values of a released level.
+func frozenLines(t *testing.T, level int) []string {
 	t.Helper()
-	data, err := os.ReadFile("testdata/released/9.txt")
+	data, err := os.ReadFile(fmt.Sprintf("testdata/released/%d.txt", level))
 	if err != nil {
 		t.Fatal(err)
 	}

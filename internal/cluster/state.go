@@ -51,13 +51,15 @@ const (
 	Release101 = 8
 	// Release110 is the level of release 1.1.0. It stores causes as codes instead of texts.
 	Release110 = 9
-	// Release120 is the level of release 1.2.0. Every new field, kind or value, and every change to the result
-	// of Apply, requires it, because the lower levels are released.
+	// Release120 is the level of release 1.2.0. It adds sites, linked standbys and the return from a major upgrade.
 	Release120 = 10
+	// Release130 is the level of release 1.3.0. Every new field, kind or value, and every change to the result
+	// of Apply, requires it, because the lower levels are released.
+	Release130 = 11
 	// Format is the highest format level that this version can read. Use it only to reject newer data and to
 	// report a member's level. To test whether a feature is available, compare with the constant of the
 	// release that introduced it, because Format grows with later releases.
-	Format = Release120
+	Format = Release130
 )
 
 // State is the cluster state that Raft replicates. It is immutable. Apply returns a new State for every
