@@ -1,5 +1,6 @@
 // Command apicheck compares the exported Go API of the module in the current directory with baselines, using
 // golang.org/x/exp/apidiff. It prints each incompatible change that could break another module, and fails if there is one.
+// It also refuses a public package that no baseline has.
 //
 //	apicheck BASELINE...       compare
 //	apicheck -write BASELINE   record the API of the current directory
@@ -11,6 +12,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"go/token"
 	"go/types"
 	"log"
 	"slices"
@@ -39,21 +41,31 @@ func run(baselines []string, write bool) error {
 	if write {
 		return writeBaseline(baselines[0], current)
 	}
-	for _, baseline := range baselines {
-		err = errors.Join(err, compare(baseline, current))
-	}
-	return err
+	return compare(baselines, current)
 }
 
-func compare(baseline string, current []*types.Package) error {
-	released, err := readBaseline(baseline)
-	if err != nil {
-		return fmt.Errorf("read %s: %w", baseline, err)
+func compare(baselines []string, current []*types.Package) error {
+	var errs []error
+	known := make(map[string]bool) // by import path
+	for _, baseline := range baselines {
+		released, err := readBaseline(baseline)
+		if err != nil {
+			return fmt.Errorf("read %s: %w", baseline, err)
+		}
+		if changes := breakingChanges(released, current); len(changes) > 0 {
+			errs = append(errs, fmt.Errorf("incompatible changes of the Go API since %s:\n%s", baseline, strings.Join(changes, "\n")))
+		}
+		for _, p := range released {
+			known[p.Path()] = true
+		}
 	}
-	if changes := breakingChanges(released, current); len(changes) > 0 {
-		return fmt.Errorf("incompatible changes of the Go API since %s:\n%s", baseline, strings.Join(changes, "\n"))
+	for _, p := range current {
+		// A package without an exported name, such as a test suite, has no API and is in no baseline.
+		if !known[p.Path()] && slices.ContainsFunc(p.Scope().Names(), token.IsExported) {
+			errs = append(errs, fmt.Errorf("%s is a new public package, whose API every later release would have to keep; move it below a directory named internal", p.Path()))
+		}
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // load returns the packages of the module that another module can import, sorted by path.

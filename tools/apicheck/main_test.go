@@ -8,6 +8,13 @@ import (
 	"testing"
 )
 
+func write(t *testing.T, path, text string) {
+	t.Helper()
+	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestChanges(t *testing.T) {
 	const released = `
 func Plain(int) {}
@@ -30,22 +37,16 @@ func Makes() *Moved { return nil }
 func MakesOther() *Moved { return nil }
 `
 	t.Chdir(t.TempDir())
-	write := func(path, text string) {
-		t.Helper()
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {
-			t.Fatal(err)
-		}
-	}
 	const head = "package p\nimport \"example.com/m/internal/in\"\n"
-	write("go.mod", "module example.com/m\ngo 1.26\n")
-	write("internal/in/in.go", "package in\ntype State struct{}\ntype Role int\nfunc Gone() {}\n")
-	write("p/p.go", head+released)
-	write("q/q.go", "package q\nfunc F() {}\n")
+	write(t, "go.mod", "module example.com/m\ngo 1.26\n")
+	write(t, "internal/in/in.go", "package in\ntype State struct{}\ntype Role int\nfunc Gone() {}\n")
+	write(t, "p/p.go", head+released)
+	write(t, "q/q.go", "package q\nfunc F() {}\n")
 	if err := errors.Join(run([]string{"api.gz"}, true), run([]string{"api.gz"}, false)); err != nil {
 		t.Fatal(err)
 	}
 
-	write("internal/in/in.go", `package in
+	write(t, "internal/in/in.go", `package in
 type State struct{}
 type Role int
 type Moved struct { Kept Kind }
@@ -53,8 +54,8 @@ type Kind int
 const First, Second Kind = 1, 3
 func Uses(Moved) {}
 `)
-	write("q/q.go", "package main\nfunc main() {}\n")
-	write("p/p.go", head+`
+	write(t, "q/q.go", "package main\nfunc main() {}\n")
+	write(t, "p/p.go", head+`
 func Added() {}
 func Plain(...int) {}
 func Generic[T any](T) {}
@@ -82,6 +83,26 @@ func MakesOther() Moved { return Moved{} }
 	}
 	if got, want := strings.Join(got, " "), "(*T).Plain (*T).Takes MakesOther Moved.Lost Open.B Plain Port Returns Second T.Hook T.Read Takes TakesConstant package removed"; got != want {
 		t.Errorf("reported %s, want %s\n%v", got, want, err)
+	}
+}
+
+func TestNewPackage(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const exports = "package p\nfunc F() {}\n"
+	write(t, "go.mod", "module example.com/m\ngo 1.26\n")
+	for _, release := range []string{"first", "second"} { // Each release adds a package.
+		write(t, release+"/p.go", exports)
+		if err := run([]string{release + ".gz"}, true); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write(t, "added/p.go", exports)
+	write(t, "first/internal/p/p.go", exports)
+	write(t, "command/main.go", "package main\nfunc F() {}\nfunc main() {}\n")
+	write(t, "suite/doc.go", "package suite\n")
+	const want = "example.com/m/added is a new public package, whose API every later release would have to keep; move it below a directory named internal"
+	if err := run([]string{"second.gz", "first.gz"}, false); err == nil || err.Error() != want {
+		t.Errorf("run = %v, want %s", err, want)
 	}
 }
 
