@@ -17,7 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// A release names the files in testdata that a released version has written. Its last member is a witness.
+// A release names the files in testdata that a released version has written. The tests replay its last member's log.
 type release struct {
 	dir     string
 	members []string
@@ -29,6 +29,7 @@ func forEachRelease(t *testing.T, test func(*testing.T, release)) {
 		{"level7", []string{"node1", "node2", "w"}, "192.168.100.20%d:9000"},
 		{"level8", []string{"h1", "h2", "h3"}, "10.77.0.1%d:9000"},
 		{"level9", []string{"h1", "h2", "w1"}, "10.77.0.1%d:9000"},
+		{"level10", []string{"h1", "h2", "h3"}, "10.77.0.1%d:9000"},
 	} {
 		t.Run(r.dir, func(t *testing.T) { test(t, r) })
 	}
@@ -86,6 +87,9 @@ func testReleasedStateIsRaised(t *testing.T, r release) {
 	after, err := cluster.Apply(before, cluster.Command{Kind: cluster.KindFormat, Format: cluster.Format, At: time.Now()})
 	if err != nil {
 		t.Fatal(err)
+	}
+	if len(before.Events) == cluster.MaxEvents { // The new event displaces the oldest.
+		before.Events = before.Events[1:]
 	}
 	after.Format, after.Epoch, after.Events = before.Format, before.Epoch, after.Events[:len(before.Events)]
 	if got, want := encodeState(t, &after), encodeState(t, &before); !bytes.Equal(got, want) {
