@@ -61,7 +61,7 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 			break
 		}
 		switch commit {
-		case "6cbb44bb":
+		case "ddae22a9", "6cbb44bb":
 			checkMixedSharing(configTest{restartTest{t, in}}, i+1)
 		case "3513649a":
 			checkMixedConfig(configTest{restartTest{t, in}})
@@ -91,8 +91,8 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 	w.Finish(lostAtMost)
 }
 
-// checkMixedSharing checks that both h1, which is upgraded, and h3, which runs 1.1.0, can change a setting on all hosts.
-// Each round uses other values.
+// checkMixedSharing checks that both h1, which is upgraded, and h3, which runs 1.1.0 or later, can change a setting on
+// all hosts. Each round uses other values.
 func checkMixedSharing(t configTest, round int) {
 	for i, name := range []string{"h1", "h3"} {
 		value := fmt.Sprintf("%d%dMB", round, i)
