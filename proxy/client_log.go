@@ -3,93 +3,31 @@ package proxy
 import (
 	"context"
 	"log/slog"
-	"sync"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-const (
-	// maxLoginLines limits the number of lines that are buffered while the log output is slow. Further lines
-	// are dropped and counted.
-	maxLoginLines = 4096
-	// loginLogDelay is how long log lines are collected before they are written, because waking the writer
-	// goroutine costs more than writing one line. They are written sooner if the buffer becomes half full.
-	loginLogDelay = 100 * time.Millisecond
-)
-
-// loginLog logs client logins, disconnects and slow statements in the background, so that a slow log never delays a client.
-// Lines keep their order and their original timestamps.
+// loginLog logs client logins, disconnects and slow statements.
 type loginLog struct {
-	log   *slog.Logger
-	on    func() bool // reports whether log.connections is enabled
-	added notify.Signal
-	mu    struct {
-		sync.Mutex
-		lines  []slog.Record
-		missed int
-	}
+	log *slog.Logger
+	on  func() bool // reports whether log.connections is enabled
 }
 
 func newLoginLog(log *slog.Logger, on func() bool) *loginLog {
-	return &loginLog{log: log, on: on, added: notify.NewSignal()}
+	return &loginLog{log: log, on: on}
 }
 
 func (l *loginLog) add(at time.Time, message string, about []slog.Attr) {
 	l.addAt(slog.LevelInfo, at, message, about)
 }
 
+// addAt calls the handler directly, which saves the event loop the stack walk of slog.Logger.
 func (l *loginLog) addAt(level slog.Level, at time.Time, message string, about []slog.Attr) {
-	line := slog.NewRecord(at, level, message, 0)
-	line.AddAttrs(about...)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.mu.lines) == maxLoginLines {
-		l.mu.missed++
-		return
-	}
-	l.mu.lines = append(l.mu.lines, line)
-	if n := len(l.mu.lines); n == 1 || n >= maxLoginLines/2 {
-		l.added.Set()
-	}
-}
-
-// run writes buffered lines until ctx is canceled, and then writes the remaining lines.
-func (l *loginLog) run(ctx context.Context) {
-	for {
-		select {
-		case <-l.added:
-		case <-ctx.Done():
-		}
-		select {
-		case <-time.After(loginLogDelay):
-		case <-l.added:
-		case <-ctx.Done():
-		}
-		// Check for shutdown before writing. A check afterwards could lose lines that were added during the
-		// write.
-		last := ctx.Err() != nil
-		l.write()
-		if last {
-			return
-		}
-	}
-}
-
-func (l *loginLog) write() {
-	l.mu.Lock()
-	lines, missed := l.mu.lines, l.mu.missed
-	l.mu.lines, l.mu.missed = nil, 0
-	l.mu.Unlock()
-	handler := l.log.Handler()
-	for _, line := range lines {
-		if handler.Enabled(context.Background(), line.Level) {
-			_ = handler.Handle(context.Background(), line) // slog.Logger also ignores this error
-		}
-	}
-	if missed > 0 {
-		l.log.Warn("log output is too slow; some lines about clients were dropped", "lines", missed)
+	if handler := l.log.Handler(); handler.Enabled(context.Background(), level) {
+		line := slog.NewRecord(at, level, message, 0)
+		line.AddAttrs(about...)
+		_ = handler.Handle(context.Background(), line) // slog.Logger also ignores this error
 	}
 }
 

@@ -60,7 +60,8 @@ type Deps struct {
 	// ClusterSecret is shared by all members, so that they send identical mock authentication challenges for
 	// a user that does not exist, and recognize each other's cancel keys. If it is empty, a random secret is used.
 	ClusterSecret []byte
-	Logger        *slog.Logger
+	// Logger and ServerLogger are called by the event loops, so a handler that blocks delays the clients.
+	Logger *slog.Logger
 	// ServerLogger receives the lines that concern the whole Server. If it is nil, they go to Logger.
 	ServerLogger *slog.Logger
 	Registerer   prometheus.Registerer

@@ -64,7 +64,6 @@
 //	handleViolation        cancels one statement or ends    enforceLimits              when done; enforceLimits
 //	                       one session                                                 waits for it
 //	notifyCommitWaits      explains waiting commits         a timer                    after the last session
-//	loginLog.run           logs logins and disconnects      sessions                   after the last session
 //
 // The packages below have their own goroutines. The pool owns a server connection while it is idle or being reset. A
 // session owns it from acquire to release, and during that time only the cancel registry also reads its

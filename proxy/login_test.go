@@ -1,13 +1,10 @@
 package proxy
 
 import (
-	"context"
-	"fmt"
 	"log/slog"
 	"net/netip"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -155,67 +152,4 @@ func TestApplicationNameHasTheHost(t *testing.T) {
 			}
 		}
 	}
-}
-
-// TestSlowLoginLog checks that a blocked log does not delay clients. Lines must keep their order and
-// timestamps, and the number of dropped lines must be logged afterwards.
-func TestSlowLoginLog(t *testing.T) {
-	var out strings.Builder
-	l := newLoginLog(slog.New(slog.NewTextHandler(&out, nil)), func() bool { return true })
-	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	const more = 3
-	for i := range maxLoginLines + more {
-		l.add(at, "client left", []slog.Attr{slog.Int("i", i)})
-	}
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	l.run(ended)
-	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
-	if len(lines) != maxLoginLines+1 {
-		t.Fatalf("%d lines", len(lines))
-	}
-	for i, line := range lines[:maxLoginLines] {
-		if want := fmt.Sprintf("time=2026-01-02T03:04:05.000Z level=INFO msg=\"client left\" i=%d", i); line != want {
-			t.Fatalf("line %d: %s", i, line)
-		}
-	}
-	if last := lines[maxLoginLines]; !strings.HasSuffix(last, fmt.Sprintf("dropped\" lines=%d", more)) {
-		t.Errorf("what is missing: %s", last)
-	}
-}
-
-// TestLoginLogKeepsAll checks that no line is lost when many clients disconnect at once, or when the last
-// lines are added during a write.
-func TestLoginLogKeepsAll(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const many = 2 * maxLoginLines
-		lines := make(logLines, many)
-		l := newLoginLog(slog.New(slog.NewTextHandler(lines, nil)), func() bool { return true })
-		ctx, cancel := context.WithCancel(t.Context())
-		done := make(chan struct{})
-		go func() { l.run(ctx); close(done) }()
-		for range many {
-			l.add(time.Now(), "client left", nil)
-			synctest.Wait()
-		}
-		if <-time.After(2 * loginLogDelay); len(lines) != many {
-			t.Errorf("%d lines of %d", len(lines), many)
-		}
-		l.add(time.Now(), "client left", nil)
-		<-time.After(2 * loginLogDelay)
-		synctest.Wait() // wait until the writer is in the middle of a write
-		l.add(time.Now(), "the last one has left", nil)
-		cancel()
-		var last string
-		for ended := false; !ended; {
-			select {
-			case last = <-lines:
-			case <-done:
-				ended = len(lines) == 0
-			}
-		}
-		if !strings.Contains(last, "the last one") {
-			t.Errorf("the last line is %s", last)
-		}
-	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/logqueue"
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/unixsocket"
@@ -37,7 +38,9 @@ itself. When the host shuts down, it also disconnects a disk that the other host
 Run it as root, in addition to "pgproxy run", on both hosts of a DRBD disk. The systemd unit
 pgproxy-disk does this. The service refuses to start if a user other than root can modify the
 configuration file, or if the DRBD settings could lose commits.`,
-		RunE: func(cmd *cobra.Command, _ []string) error { return c.Run(cmd.Context()) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return withLogQueue(cmd.ErrOrStderr(), func(queue *logqueue.Queue) error { return c.Run(cmd.Context(), queue) })
+		},
 	}
 	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", "", "path of the configuration file")
 	return cmd
@@ -45,7 +48,7 @@ configuration file, or if the DRBD settings could lose commits.`,
 
 // Run serves requests until ctx is canceled. It refuses to start if the DRBD configuration could lose
 // commits.
-func (c *diskCommand) Run(ctx context.Context) error {
+func (c *diskCommand) Run(ctx context.Context, queue *logqueue.Queue) error {
 	if c.ConfigFile != "" {
 		if err := onlyRootWrites(c.ConfigFile); err != nil {
 			return err
@@ -72,7 +75,7 @@ func (c *diskCommand) Run(ctx context.Context) error {
 	}
 	// The shared log settings do not apply. Their copy belongs to pgproxy's user, who must neither feed input to this
 	// process nor silence its record of what it does as root.
-	log, _ := member.NewLogger(f.Config.Log, os.Stderr)
+	log, _ := member.NewLogger(f.Config.Log, queue)
 	in, err := unixsocket.Listen(ctx, drbd.Socket, 0o600)
 	if err != nil {
 		return err

@@ -34,7 +34,7 @@ func TestOnlyRootWrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	for path, want := range map[string]string{file: file, link: open} {
-		if err := (&diskCommand{ConfigFile: path}).Run(t.Context()); err == nil || !strings.Contains(err.Error(), want+" is writable by users other than root") {
+		if err := (&diskCommand{ConfigFile: path}).Run(t.Context(), nil); err == nil || !strings.Contains(err.Error(), want+" is writable by users other than root") {
 			t.Errorf("%s: %v", path, err)
 		}
 	}

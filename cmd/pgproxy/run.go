@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"io"
 	"os"
 	"os/signal"
 	"strings"
@@ -10,13 +9,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/logqueue"
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 )
 
 // runCommand implements pgproxy run, which runs one member until it is stopped.
 type runCommand struct {
 	ConfigFile string
-	Stderr     io.Writer        // destination of the pgproxy log
 	Hangup     <-chan os.Signal // each signal triggers a reload
 }
 
@@ -33,17 +32,18 @@ shutdown, and a second signal ends the process immediately.
 The exit status is 0 after a graceful shutdown, and 1 if the configuration is invalid or a fatal
 error occurs.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c.Stderr = cmd.ErrOrStderr()
 			hangup := make(chan os.Signal, 1) // one pending signal is enough to trigger a reload
 			signal.Notify(hangup, syscall.SIGHUP)
 			defer signal.Stop(hangup)
 			c.Hangup = hangup
-			err := c.Run(cmd.Context())
-			if err != nil { // systemctl status can miss the last log lines of a process that exits immediately
-				first, _, _ := strings.Cut(err.Error(), "\n")
-				member.NotifySystemd("STATUS=" + first)
-			}
-			return err
+			return withLogQueue(cmd.ErrOrStderr(), func(log *logqueue.Queue) error {
+				err := c.Run(cmd.Context(), log)
+				if err != nil { // systemctl status can miss the last log lines of a process that exits immediately
+					first, _, _ := strings.Cut(err.Error(), "\n")
+					_ = member.NotifySystemd("STATUS=" + first) // the log has the same text
+				}
+				return err
+			})
 		},
 	}
 	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", "", "path of the configuration file (required)")
@@ -52,7 +52,7 @@ error occurs.`,
 
 // Run validates the configuration before it opens any port or connection, and then runs the member. It
 // returns nil after a graceful shutdown.
-func (c *runCommand) Run(ctx context.Context) error {
+func (c *runCommand) Run(ctx context.Context, log *logqueue.Queue) error {
 	f, err := readConfig(c.ConfigFile)
 	if err != nil {
 		return err
@@ -61,5 +61,5 @@ func (c *runCommand) Run(ctx context.Context) error {
 		return f.Faults
 	}
 	checkHost(f.File)
-	return member.Run(ctx, f, member.Options{Version: version, Log: c.Stderr, Hangup: c.Hangup})
+	return member.Run(ctx, f, member.Options{Version: version, Log: log, Hangup: c.Hangup})
 }

@@ -206,10 +206,8 @@ func (s *Startup) closeWith(err error) {
 		}
 	}
 	_ = s.Conn.Close()
-	go func() { // logging may block, so keep it off the event loop
-		s.admitter.logFailure(&s.Client, err)
-		s.admitter.starting.Done()
-	}()
+	s.admitter.logFailure(&s.Client, err)
+	s.admitter.starting.Done()
 }
 
 // errorResponse encodes err as the ErrorResponse for a rejected client. It returns nil if the error must not

@@ -50,7 +50,7 @@ func (m *member) expectShutdown(ctx context.Context) bool {
 // outlive its unit, and get only systemd's final SIGTERM, after the file systems should have been unmounted.
 func (m *member) stopServerAtShutdown(ctx context.Context) {
 	m.log.Info("the host is shutting down: stopping the server")
-	NotifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (m.cfg.Agent.StopTimeout + afterMoveLimit).Microseconds()))
+	m.notifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (m.cfg.Agent.StopTimeout + afterMoveLimit).Microseconds()))
 	if err := m.agent.StopServer(ctx); err != nil {
 		m.log.Error("the host is shutting down, and the server was not stopped", "err", err)
 	}
@@ -66,7 +66,7 @@ func (m *member) moveServerAtShutdown(ctx context.Context) {
 		return
 	}
 	m.log.Info("the host is shutting down: moving the server to the other host")
-	NotifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (shutdownMoveLimit + afterMoveLimit).Microseconds()))
+	m.notifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (shutdownMoveLimit + afterMoveLimit).Microseconds()))
 	ctx, cancel := context.WithTimeout(ctx, shutdownMoveLimit)
 	defer cancel()
 	if err := m.moveServer(ctx, self); err != nil {

@@ -6,18 +6,21 @@ import (
 	"log/slog"
 	"sync/atomic"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/logqueue"
 	"github.com/pgproxy/pgproxy/configs"
 )
 
 // NewLogger returns the logger and the variable that controls its level. cfg must have been validated.
-func NewLogger(cfg configs.LogConfig, w io.Writer) (*slog.Logger, *slog.LevelVar) {
+func NewLogger(cfg configs.LogConfig, queue *logqueue.Queue) (*slog.Logger, *slog.LevelVar) {
 	level := new(slog.LevelVar)
 	level.Set(slogLevel(cfg.Level))
 	options := &slog.HandlerOptions{Level: level}
-	if cfg.Format == configs.LogJSON {
-		return slog.New(slog.NewJSONHandler(w, options)), level
-	}
-	return slog.New(slog.NewTextHandler(w, options)), level
+	return slog.New(queue.Handler(func(w io.Writer) slog.Handler {
+		if cfg.Format == configs.LogJSON {
+			return slog.NewJSONHandler(w, options)
+		}
+		return slog.NewTextHandler(w, options)
+	})), level
 }
 
 func slogLevel(level configs.LogLevel) slog.Level {

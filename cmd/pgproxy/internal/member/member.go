@@ -5,7 +5,6 @@ package member
 import (
 	"context"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"slices"
@@ -16,11 +15,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/logqueue"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/outcome"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"
@@ -34,7 +35,7 @@ const requestTimeout = 5 * time.Second
 // Options holds what a member needs in addition to its configuration.
 type Options struct {
 	Version string           // version that the linker has set, or ""
-	Log     io.Writer        // destination of the pgproxy log
+	Log     *logqueue.Queue  // destination of the pgproxy log
 	Hangup  <-chan os.Signal // each signal triggers a reload
 }
 
@@ -50,6 +51,7 @@ func Run(ctx context.Context, f *ConfigFile, o Options) error {
 	if err != nil {
 		return err
 	}
+	registerLogMetrics(m.registry, o.Log)
 	m.startShared(shared)
 	m.reloader = newReloader(m, f, o.Hangup)
 	return m.run(ctx)
@@ -85,6 +87,7 @@ type member struct {
 	lag                    lagTracker
 	missing                missingAddresses
 	interfaces             interfaceWatch
+	notifyFailures         logthrottle.Throttle
 	changes                notify.Notifier      // notified when the cluster state or the lease changes
 	registry               *prometheus.Registry // metrics of the process
 	reloadSuccess          prometheus.Gauge
@@ -273,7 +276,7 @@ func (m *member) run(ctx context.Context) error {
 	parts.Go(func() error {
 		select {
 		case <-m.serving():
-			NotifySystemd("READY=1")
+			m.reportReady(clients)
 		case <-clients.Done():
 		}
 		return nil

@@ -6,6 +6,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/logqueue"
 )
 
 // stallMetric covers all clusters, although the proxy server registers it together with the metrics of main.
@@ -24,6 +26,19 @@ func newReloadSuccess() prometheus.Gauge {
 	})
 	g.Set(1)
 	return g
+}
+
+func registerLogMetrics(registry prometheus.Registerer, queue *logqueue.Queue) {
+	counter := func(about string, value func() float64) prometheus.Collector {
+		return prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "pgproxy_log_dropped_lines_total", Help: "Log lines that were dropped because the log output was too slow or had failed.",
+			ConstLabels: prometheus.Labels{"about": about},
+		}, value)
+	}
+	registry.MustRegister(
+		counter("client", func() float64 { n, _ := queue.Dropped(); return float64(n) }),
+		counter("other", func() float64 { _, n := queue.Dropped(); return float64(n) }),
+	)
 }
 
 // Gather implements prometheus.Gatherer for /metrics. The metrics of a cluster have the label cluster if the

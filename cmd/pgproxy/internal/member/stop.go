@@ -26,7 +26,7 @@ func (m *member) releaseAddresses(ctx context.Context) bool {
 	cfg := m.running()
 	limit := max(cfg.Listen.Drain, cfg.Hold.Drain)
 	// The sessions on the host's own address get their listen.drain after the virtual IPs have moved.
-	NotifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (limit + cfg.Listen.Drain + afterMoveLimit).Microseconds()))
+	m.notifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (limit + cfg.Listen.Drain + afterMoveLimit).Microseconds()))
 	m.draining.Lock()
 	defer m.draining.Unlock()
 	stays := false
