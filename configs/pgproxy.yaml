@@ -75,7 +75,8 @@ listen:
     # The time that a client has to complete authentication. Range: 100ms to 10m.
     timeout: 1m
     # The maximum number of unauthenticated connections. At this limit, new connections wait, and
-    # pgproxy closes the oldest one from the IP address that has the most. Range: 1 to 1000000.
+    # pgproxy closes the oldest one from the IP address that has the most, unless TLS handshakes
+    # are waiting for CPU time. Range: 1 to 1000000.
     max_half_open: 1000
   # TCP keepalives on client and server connections.
   keepalive:

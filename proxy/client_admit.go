@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cleantext"
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/admission"
@@ -59,8 +60,9 @@ func (*watchedListener) Writable(*netpoll.Loop) {}
 // startingConn is the socket of a client that is being authenticated.
 type startingConn struct {
 	*socket
-	loop    *eventLoop
-	startup *admission.Startup
+	loop       *eventLoop
+	startup    *admission.Startup
+	handshakes *cpulimit.Limiter
 	// asOwner holds this startingConn as an interface value. socket.owner is an atomic pointer, so it needs
 	// such a variable to point to.
 	asOwner socketOwner
@@ -99,16 +101,17 @@ type taskFunc func()
 func (f taskFunc) Turn(*netpoll.Loop) { f() }
 
 // Secure performs the server side of a TLS handshake and switches the socket to TLS. It blocks while it waits
-// for the client's messages. read holds the handshake bytes that were already read from the socket.
+// for the client's messages and for CPU time. read holds the handshake bytes that were already read from the socket.
 func (c *startingConn) Secure(ctx context.Context, config *tls.Config, read []byte, timeout time.Duration) (tls.ConnectionState, error) {
 	k := c.socket
 	k.readReady = notify.NewSignal()
 	k.deadline = time.Now().Add(timeout)
 	k.owner.Store(nil)
 	first := newPrefixConn(k, read)
-	under := &tlsTransport{Conn: first}
+	limited := c.handshakes.Below(first)
+	under := &tlsTransport{Conn: limited}
 	secured := tls.Server(under, config)
-	if err := secured.HandshakeContext(ctx); err != nil {
+	if err := limited.Accept(ctx, secured); err != nil {
 		return tls.ConnectionState{}, err
 	}
 	if first.prefix.Len() > 0 {

@@ -38,6 +38,7 @@ var errConsoleFull = &pgError{
 // consoles tracks the clients of the PgBouncer console.
 type consoles struct {
 	admitted atomic.Int64 // number of console clients that were admitted and have not yet disconnected
+	showing  sync.Mutex   // lets one client at a time collect rows, which takes milliseconds with many sessions
 
 	mu struct {
 		sync.Mutex
@@ -93,6 +94,8 @@ func (s *Server) serveConsole(ctx context.Context, c *client) error {
 	}
 	err := console.Serve(c.conn, func(show string) [][]any {
 		k.lastShow.Store(monotonic.Now())
+		s.consoles.showing.Lock()
+		defer s.consoles.showing.Unlock()
 		return s.consoleRows(show)
 	})
 	if why := k.endReason.Load(); why != nil && errors.Is(err, os.ErrDeadlineExceeded) {

@@ -9,11 +9,13 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
@@ -34,6 +36,8 @@ type Server struct {
 	logins   *loginLog
 	consoles consoles
 	builtins lb.Builtins
+	// handshakes limits the clients' TLS handshakes, so that one CPU remains for all other work.
+	handshakes *cpulimit.Limiter
 
 	routes      atomic.Pointer[routes]
 	attached    atomic.Pointer[[]*Upstream] // see upstreams
@@ -98,6 +102,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	s.cluster.Pools.ConfigureRoutes(routes.table.Pools())
 	s.attached.Store(&[]*Upstream{s.Upstream})
 	s.accepting, s.stopAccepting = context.WithCancelCause(context.Background())
+	s.handshakes = cpulimit.New(runtime.GOMAXPROCS(0) - 1)
 	s.admitter = admission.New(admitting, s.admitterDeps())
 	s.cancels = cancel.NewRegistry(s.cluster.Cancels, deps.CancelElsewhere, deps.ClusterSecret, s.log)
 	s.logins = newLoginLog(s.log, func() bool { return s.cfg.Load().LogConnections })
@@ -201,10 +206,13 @@ func (s *Server) admitterDeps() admission.Deps {
 		Cancel: func(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
 			return s.cancels.Cancel(ctx, from, pid, secret)
 		},
-		Crowded: s.descriptorsLow,
-		Admit:   s.admitAuthenticated,
-		Open:    func() admission.Conn { return &startingConn{socket: new(socket), loop: s.leastLoadedLoop()} },
-		Listen:  s.watchListener,
-		Log:     s.log,
+		Crowded:    s.descriptorsLow,
+		Backlogged: func() bool { return s.handshakes.Backlogged() },
+		Admit:      s.admitAuthenticated,
+		Open: func() admission.Conn {
+			return &startingConn{socket: new(socket), loop: s.leastLoadedLoop(), handshakes: s.handshakes}
+		},
+		Listen: s.watchListener,
+		Log:    s.log,
 	}
 }

@@ -123,7 +123,7 @@ const keepersApart = "a keeper gets what it needs from the agent or from another
 // module unless the imports table allows it.
 var shared = []string{
 	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
-	"internal/hbablock", "internal/inputlimit", "internal/invite", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/timing", "internal/version",
+	"internal/cpulimit", "internal/hbablock", "internal/inputlimit", "internal/invite", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/timing", "internal/version",
 }
 
 // testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link

@@ -18,6 +18,9 @@ const (
 	evictAfter = time.Second
 )
 
+// backlogRetry is how often a waiting connection checks whether a backlog has ended.
+const backlogRetry = 10 * time.Millisecond
+
 // Limits configures a Limiter or Listener.
 type Limits struct {
 	Max     int           // maximum number of half-open connections
@@ -43,7 +46,12 @@ var ErrTimeout = errors.New("not authenticated in time")
 //  4. The caller may run out of resources below the limit. It then sets Slot.Replaces, and the new connection
 //     is handled as if the limit had been reached.
 //  5. A connection that holds its slot for longer than Limits.Timeout is evicted.
+//  6. Rule 3 is suspended while Backlogged reports true. The oldest connections are then old because they have waited
+//     for pgproxy, and evicting them would discard the work that was just done for them.
 type Limiter struct {
+	// Backlogged, if not nil, reports whether connections are waiting for CPU time. It must be set before the first use.
+	Backlogged func() bool
+
 	freed chan struct{} // signals that a slot may be free; has capacity 1
 
 	mu struct {
@@ -134,6 +142,9 @@ func (l *Limiter) Try(s *Slot) (wait time.Duration) {
 		victim, wait := l.heaviest().victim(s.since)
 		if wait > 0 {
 			return wait
+		}
+		if l.Backlogged != nil && l.Backlogged() {
+			return backlogRetry
 		}
 		l.remove(victim)
 		victim.evict(ErrEvicted)

@@ -39,6 +39,8 @@ type Deps struct {
 	// Crowded reports whether a new client can be accepted only by evicting a client that has not
 	// authenticated yet.
 	Crowded func() bool
+	// Backlogged, if not nil, reports whether TLS handshakes are waiting for CPU time. No client is evicted meanwhile.
+	Backlogged func() bool
 	// Admit takes over an authenticated client, or returns an error if a limit is reached. serve starts the
 	// session and does not block. From then on the session owns the connection, and canceling ctx ends it.
 	// inLoop is true if serve is called from Startup.Readable.
@@ -95,6 +97,7 @@ type Admitter struct {
 // New creates an Admitter. It does not open any listeners.
 func New(r *Rules, deps Deps) *Admitter {
 	a := &Admitter{deps: deps, halfOpen: halfopen.New(r.Startup.halfOpen())}
+	a.halfOpen.Backlogged = deps.Backlogged
 	a.rules.Store(r)
 	a.mu.readOnly = r.ReadOnly
 	return a

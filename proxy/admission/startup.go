@@ -8,6 +8,9 @@ import (
 	"net/netip"
 	"sync"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -124,7 +127,7 @@ func (s *Startup) spawn(f func(ctx context.Context) (need, error)) {
 	ctx, end := context.WithCancelCause(s.serving)
 	s.mu.cancelWork = end
 	go func() {
-		n, err := f(ctx)
+		n, err := f(cpulimit.WithClient(ctx, s.hasLeft))
 		end(nil)
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -137,6 +140,15 @@ func (s *Startup) spawn(f func(ctx context.Context) (need, error)) {
 			s.Conn.Resume()
 		}
 	}()
+}
+
+// hasLeft reports whether the client has closed its connection, even if some of its input is still unread.
+func (s *Startup) hasLeft() (left bool) {
+	err := s.Conn.Control(func(fd uintptr) {
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
+		left = err == nil && n > 0
+	})
+	return left || err != nil
 }
 
 // encrypt performs the TLS handshake.

@@ -10,6 +10,8 @@ import (
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 )
 
 // These are the maximum sizes of message bodies. They derive from PostgreSQL's PG_MAX_SASL_MESSAGE_LENGTH and
@@ -211,6 +213,8 @@ func (x *Exchange) checkPassword(ctx context.Context, password string) Step {
 		switch {
 		case ctx.Err() != nil:
 			return Step{Fail: contextError(ctx)}
+		case errors.Is(err, cpulimit.ErrLeft):
+			return x.failed(err.Error())
 		case err != nil:
 			return Step{Fail: internalError("could not compute server key", err)}
 		case cred != nil && !doomed:

@@ -12,6 +12,7 @@ import (
 	"github.com/go-ldap/ldap/v3"
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 )
 
 // These limits keep a slow or faulty LDAP server from tying up resources.
@@ -68,12 +69,13 @@ func (l *ldapDirectory) verify(ctx context.Context, dir Directory, user, passwor
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.timeout)
 	defer cancel()
-	select {
-	case l.slots <- struct{}{}:
-		defer func() { <-l.slots }()
-	case <-ctx.Done():
+	switch err := cpulimit.Wait(ctx, l.slots); {
+	case errors.Is(err, cpulimit.ErrLeft):
+		return err
+	case err != nil:
 		return errors.New("timed out waiting for other LDAP logins to finish; the LDAP server is too slow")
 	}
+	defer func() { <-l.slots }()
 	conn, err := l.connect(ctx, dir)
 	if err != nil {
 		return err

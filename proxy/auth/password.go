@@ -5,6 +5,8 @@ import (
 	"crypto/subtle"
 	"fmt"
 	"runtime"
+
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 )
 
 // maxCheckIterations limits the SCRAM iteration count for checking a plaintext password, so that one check
@@ -28,8 +30,8 @@ func newHasher(atOnce int) *hasher {
 
 // check verifies a plaintext password against the user's verifier, like PostgreSQL's plain_crypt_verify. It
 // returns a credential for backend logins, or nil if the password is wrong. It returns an error if the
-// verifier has more than maxCheckIterations iterations, if ctx ends while it waits for its turn, or if the
-// keys cannot be derived.
+// verifier has more than maxCheckIterations iterations, if ctx ends or the client leaves while it waits for its
+// turn, or if the keys cannot be derived.
 func (h *hasher) check(ctx context.Context, v Verifier, user, password string) (cred *Credential, err error) {
 	switch v.Kind {
 	case VerifierMD5:
@@ -42,12 +44,10 @@ func (h *hasher) check(ctx context.Context, v Verifier, user, password string) (
 			return nil, fmt.Errorf("the verifier of %q has %d iterations, but the limit for checking a plaintext password is %d; use method scram-sha-256 instead",
 				user, v.SCRAM.Iterations, maxCheckIterations)
 		}
-		select {
-		case h.slots <- struct{}{}:
-			defer func() { <-h.slots }()
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
+		if err := cpulimit.Wait(ctx, h.slots); err != nil {
+			return nil, err
 		}
+		defer func() { <-h.slots }()
 		keys, err := deriveKeys(password, v.SCRAM.Salt, v.SCRAM.Iterations)
 		if err != nil {
 			return nil, err

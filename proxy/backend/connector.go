@@ -5,12 +5,14 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/loginlog"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -73,6 +75,8 @@ type Connector struct {
 	catalogs catalogCache
 	groups   groupQueries
 	logins   loginlog.Log
+	// handshakes limits the TLS handshakes that clients cause. See clientRoute.
+	handshakes *cpulimit.Limiter
 	// certificates has the faults of the servers' certificates, by address.
 	certificates certfile.Watch
 	// names maps host:port to its *hostName. lookupHost is replaced only by tests.
@@ -84,6 +88,7 @@ type Connector struct {
 func New(r *Rules, deps Deps) *Connector {
 	c := &Connector{Patience: time.Second, deps: deps, lookupHost: lookupHost, catalogs: catalogCache{builtins: deps.Builtins}}
 	c.rules.Store(r)
+	c.handshakes = cpulimit.New(runtime.GOMAXPROCS(0) / 2)
 	c.monitor = newMonitor(c)
 	c.accounts = newAccountQueries(c.monitor)
 	c.defaults = &defaultsQueries{monitor: c.monitor}

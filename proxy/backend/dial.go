@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -73,7 +74,7 @@ var (
 )
 
 // secure sends an SSLRequest and performs the TLS handshake. The server may decline TLS only in mode prefer.
-func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Conn) net.Conn, address, host string, watch *certfile.Watch) (*dialed, error) {
+func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Conn) net.Conn, address, host string, watch *certfile.Watch, handshakes *cpulimit.Limiter) (*dialed, error) {
 	config, err := s.config(address, host, watch)
 	if err != nil {
 		return nil, err
@@ -111,8 +112,9 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 	case answer[0] != 'S':
 		return nil, fmt.Errorf("request TLS: unexpected response %q", answer[0])
 	}
-	conn := tls.Client(below(raw), config)
-	if err := conn.HandshakeContext(ctx); err != nil {
+	limited := handshakes.Below(raw)
+	conn := tls.Client(below(limited), config)
+	if err := limited.Connect(ctx, conn); err != nil {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx) // the handshake error does not include the cause of the cancellation
 		}
@@ -137,7 +139,7 @@ func interruptOnDone(ctx context.Context, conn net.Conn) (release func() error) 
 // Cancel sends a CancelRequest to a server and waits until the server closes the connection, which it does
 // after signaling the process. lost is true if ctx ended first, so that the signal may still be sent later.
 func (c *Connector) Cancel(ctx context.Context, address string, pid uint32, secret []byte) (lost bool, err error) {
-	conn, err := c.route(address, nil).dial(ctx)
+	conn, err := c.clientRoute(address, nil).dial(ctx)
 	if err != nil {
 		return false, fmt.Errorf("cancel: %w", err)
 	}

@@ -81,7 +81,7 @@ func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, wh
 	if t != nil {
 		before = c.accounts.cached(as)
 	}
-	route := c.route(b.Address, t)
+	route := c.clientRoute(b.Address, t)
 	d, err := route.dial(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("connect to backend %q: %w", b.Name, err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
@@ -23,6 +24,8 @@ type route struct {
 	// and for connections that need no lease, such as health checks.
 	term Term
 	open func(context.Context) (net.Conn, error)
+	// handshakes is nil if the TLS handshakes wait for no others.
+	handshakes *cpulimit.Limiter
 }
 
 func (c *Connector) route(address string, t Term) *route {
@@ -30,6 +33,14 @@ func (c *Connector) route(address string, t Term) *route {
 		connector: c, tls: c.rules.Load().tls, address: address, term: t,
 		open: func(ctx context.Context) (net.Conn, error) { return c.open(ctx, address, t) },
 	}
+}
+
+// clientRoute returns a route for the login or the cancel request of a client, whose TLS handshakes take turns.
+// pgproxy's own connections are few, and a probe must not wait for clients.
+func (c *Connector) clientRoute(address string, t Term) *route {
+	r := c.route(address, t)
+	r.handshakes = c.handshakes
+	return r
 }
 
 // dial opens a connection. It requests TLS unless backend_tls.mode is disable or allow, or the address is a
@@ -84,7 +95,7 @@ func (r *route) negotiate(ctx context.Context, raw net.Conn, encrypt bool) (d *d
 	}
 	ctx, release := within(ctx, r.term)
 	defer release()
-	return r.tls.secure(ctx, raw, r.connector.deps.BelowTLS, r.address, to.Host, &r.connector.certificates)
+	return r.tls.secure(ctx, raw, r.connector.deps.BelowTLS, r.address, to.Host, &r.connector.certificates, r.handshakes)
 }
 
 // logIn calls try to authenticate on d, and takes ownership of d. If the server rejects the authentication

@@ -217,7 +217,7 @@ func TestAnswersToTheRequestForTLS(t *testing.T) {
 			_, _ = io.ReadFull(server, make([]byte, 8)) // read the SSLRequest
 			_, _ = server.Write([]byte(tt.answer))
 		}()
-		_, err := (&serverTLS{mode: tt.mode}).secure(t.Context(), conn, func(raw net.Conn) net.Conn { return raw }, "", "h1", new(certfile.Watch))
+		_, err := (&serverTLS{mode: tt.mode}).secure(t.Context(), conn, func(raw net.Conn) net.Conn { return raw }, "", "h1", new(certfile.Watch), nil)
 		conn.Close()
 		_, network := errors.AsType[net.Error](err)
 		if (err == nil) != tt.good || (network || errors.Is(err, io.EOF)) != tt.transient {

@@ -13,13 +13,24 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	dto "github.com/prometheus/client_model/go"
 
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 )
 
 // maxStatusConnections limits the connections to the status port, which needs no authentication. Beyond the
 // limit, the client address with the most connections loses its oldest one.
 const maxStatusConnections = 256
+
+// These limit the responses that are computed at once. Each of them may also open a connection to the leader.
+const (
+	maxScrapes         = 4
+	maxReadinessChecks = 16
+)
+
+// statusReadTimeout limits the time for a TLS handshake and a request.
+const statusReadTimeout = 5 * time.Second
 
 // statusServer serves /metrics, /healthz (the process is alive), /readyz (it can serve clients) and the
 // status page, over both HTTP and HTTPS.
@@ -34,10 +45,15 @@ type statusServer struct {
 func newStatusServer(address string, metrics prometheus.Gatherer, readiness func(cluster string) (problems []string, err error), page func(*http.ServeMux), certificate func() (*tls.Certificate, error)) *statusServer {
 	mux := http.NewServeMux()
 	page(mux)
-	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
+	scrapes, checks := make(chan struct{}, maxScrapes), make(chan struct{}, maxReadinessChecks)
+	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
+		gather := func() ([]*dto.MetricFamily, error) { return inSlot(r.Context(), scrapes, metrics.Gather) }
+		promhttp.HandlerFor(prometheus.GathererFunc(gather), promhttp.HandlerOpts{}).ServeHTTP(w, r)
+	})
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	ready := func(w http.ResponseWriter, r *http.Request) {
-		switch problems, err := readiness(r.PathValue("cluster")); {
+		check := func() ([]string, error) { return readiness(r.PathValue("cluster")) }
+		switch problems, err := inSlot(r.Context(), checks, check); {
 		case errors.Is(err, errUnknownCluster):
 			http.Error(w, err.Error(), http.StatusNotFound)
 		case err != nil:
@@ -51,11 +67,20 @@ func newStatusServer(address string, metrics prometheus.Gatherer, readiness func
 	return &statusServer{address: address, tls: pageTLS(certificate), http: http.Server{
 		Handler:        withTLS(mux),
 		ConnContext:    withConn,
-		ReadTimeout:    5 * time.Second,
+		ReadTimeout:    statusReadTimeout,
 		WriteTimeout:   30 * time.Second,
 		IdleTimeout:    time.Minute,
 		MaxHeaderBytes: 16 << 10,
 	}}
+}
+
+// inSlot calls compute while it holds one of the slots.
+func inSlot[T any](ctx context.Context, slots chan struct{}, compute func() ([]T, error)) ([]T, error) {
+	if err := cpulimit.Wait(ctx, slots); err != nil {
+		return nil, err
+	}
+	defer func() { <-slots }()
+	return compute()
 }
 
 // Run serves the status port until ctx is canceled.
@@ -69,7 +94,7 @@ func (s *statusServer) Run(ctx context.Context) error {
 
 func (s *statusServer) serve(ctx context.Context, listener net.Listener) error {
 	defer context.AfterFunc(ctx, func() { _ = s.http.Close() })()
-	if err := s.http.Serve(&dualListener{halfopen.Listen(listener, halfopen.Limits{Max: maxStatusConnections}), s.tls, s.isBalancer}); !errors.Is(err, http.ErrServerClosed) {
+	if err := s.http.Serve(&dualListener{halfopen.Listen(listener, halfopen.Limits{Max: maxStatusConnections}), s.tls, cpulimit.New(1), s.isBalancer}); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

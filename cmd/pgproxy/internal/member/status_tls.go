@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 )
 
@@ -28,6 +29,7 @@ const tlsHandshake = 22
 type dualListener struct {
 	net.Listener
 	tls        *tls.Config
+	handshakes *cpulimit.Limiter
 	isBalancer func(netip.Addr) bool
 }
 
@@ -37,7 +39,7 @@ func (l *dualListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &dualConn{Conn: conn, tls: l.tls, fromBalancer: l.isBalancer != nil && l.isBalancer(halfopen.AddrOf(conn.RemoteAddr()))}, nil
+	return &dualConn{Conn: conn, tls: l.tls, handshakes: l.handshakes, fromBalancer: l.isBalancer != nil && l.isBalancer(halfopen.AddrOf(conn.RemoteAddr()))}, nil
 }
 
 // dualConn is a connection that uses TLS if the client starts a handshake. The first Read detects this, under
@@ -45,6 +47,7 @@ func (l *dualListener) Accept() (net.Conn, error) {
 type dualConn struct {
 	net.Conn
 	tls          *tls.Config
+	handshakes   *cpulimit.Limiter
 	fromBalancer bool // true if the connection may begin with a PROXY header
 	detectOnce   sync.Once
 	stream       net.Conn // plain or TLS connection that carries the data; set by detectTLS
@@ -59,7 +62,12 @@ func (c *dualConn) detectTLS() {
 	n, _ := conn.Read(first) // a read error recurs on the next Read
 	c.stream = &prefixConn{conn, first[:n]}
 	if n > 0 && first[0] == tlsHandshake {
-		c.stream = tls.Server(c.stream, c.tls)
+		ctx, cancel := context.WithTimeout(context.Background(), statusReadTimeout)
+		defer cancel()
+		limited := c.handshakes.Below(c.stream)
+		secured := tls.Server(limited, c.tls)
+		_ = limited.Accept(ctx, secured) // an error recurs on the next Read
+		c.stream = secured
 	}
 }
 
