@@ -78,7 +78,8 @@ listen:
     # pgproxy closes the oldest one from the IP address that has the most, unless TLS handshakes
     # are waiting for CPU time. Range: 1 to 1000000.
     max_half_open: 1000
-  # TCP keepalives on client and server connections.
+  # TCP keepalives on client and server connections. A connection is closed when its peer has not
+  # responded for `idle` plus `count` times `interval`, even if data is waiting to be acknowledged.
   keepalive:
     # The idle time before the first keepalive packet, in whole seconds. Range: 1s to 9h.
     idle: 1m

@@ -230,6 +230,7 @@ func (s *Server) beginSession(ctx context.Context, c *client, inLoop bool) {
 				s.closeClient(c, err)
 				return
 			}
+			s.deadPeers.Add(c.raw)
 		}
 		s.serveClient(ctx, c)
 	}()

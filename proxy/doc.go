@@ -58,6 +58,7 @@
 //	serveConsole           serves one client of the         the client's messages      on disconnect, kill or
 //	                       PgBouncer console                                           shutdown
 //	stallWatch.run         samples the loops' CPU time      a timer                    after the last session
+//	Server.watchPeers      ends connections to dead peers   a timer                    after the last session
 //	upstream.Cluster.Run   updates the routing, announces   cluster state, lease,      after the last session
 //	                       pauses and switchover drains     probes, reloads, a timer
 //	enforceLimits          checks sessions for timeouts     a timer, setLimits         after the last session

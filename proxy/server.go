@@ -19,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
+	"github.com/pgproxy/pgproxy/proxy/internal/deadpeer"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
@@ -38,6 +39,7 @@ type Server struct {
 	builtins lb.Builtins
 	// handshakes limits the clients' TLS handshakes, so that one CPU remains for all other work.
 	handshakes *cpulimit.Limiter
+	deadPeers  deadpeer.Watch
 
 	routes      atomic.Pointer[routes]
 	attached    atomic.Pointer[[]*Upstream] // see upstreams
@@ -141,6 +143,7 @@ func (s *Server) Run(ctx context.Context) error {
 
 	var pooled sync.WaitGroup
 	pooled.Go(func() { s.serve(accepting) })
+	pooled.Go(func() { s.watchPeers(pooling) })
 	pooled.Go(func() { s.stalls.run(pooling, s.loops, s.cluster.Metrics.Stalls, s.log) })
 	looping, stopLooping := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopLooping()
@@ -193,7 +196,9 @@ func (s *Server) CancelHere(ctx context.Context, pid uint32, secret []byte) bool
 // dialBackend opens a connection to a server.
 func (s *Server) dialBackend(ctx context.Context, network, address string) (net.Conn, error) {
 	d := net.Dialer{KeepAliveConfig: s.cfg.Load().Listen.Keepalive.Net(), Control: pool.KeepPort}
-	return d.DialContext(ctx, network, address)
+	conn, err := d.DialContext(ctx, network, address)
+	s.deadPeers.Add(conn)
+	return conn, err
 }
 
 // ClientCertificates returns the faults of the CAs on which the certificates of clients depend.

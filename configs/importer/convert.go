@@ -47,12 +47,38 @@ func idleLimit(t *translation, s setting) {
 // default of 0, which selects the operating system's value.
 func keepalive(key string) func(*translation, setting) {
 	return func(t *translation, s setting) {
+		if t.isSet("tcp_user_timeout") { // userTimeout sets all three keys
+			return
+		}
 		if n := t.intValue(s); key == "count" {
 			t.doc.set("listen.keepalive.count", n, s, "")
 		} else {
 			t.doc.set("listen.keepalive."+key, time.Duration(n)*time.Second, s, "")
 		}
 	}
+}
+
+// userTimeout converts tcp_user_timeout, which is in milliseconds, to keepalive settings with that total. As in the kernel,
+// it overrides tcp_keepcnt. tcp_keepidle and tcp_keepintvl are kept as far as they fit into the total.
+func userTimeout(t *translation, s setting) {
+	const shortest, longest, maxCount = 2, 9 * 60 * 60, 127 // the ranges of listen.keepalive; all times are in seconds
+	wanted := (t.intValue(s) + 999) / 1000
+	total := min(max(wanted, shortest), longest)
+	if total != wanted {
+		t.addNote(Unsupported, s, "the times of listen.keepalive add up to "+shortDuration(time.Duration(total)*time.Second)+" instead")
+	}
+	idle, interval := t.intValue(t.get("tcp_keepidle")), t.intValue(t.get("tcp_keepintvl"))
+	if idle <= 0 || idle >= total {
+		idle = total / 2
+	}
+	if rest := total - idle; interval <= 0 || interval > rest || rest/interval > maxCount {
+		interval = max(rest/3, 1)
+	}
+	count := (total - idle) / interval
+	idle = total - count*interval
+	t.doc.set("listen.keepalive.idle", time.Duration(idle)*time.Second, s, "")
+	t.doc.set("listen.keepalive.interval", time.Duration(interval)*time.Second, s, "")
+	t.doc.set("listen.keepalive.count", count, s, "")
 }
 
 // functionName matches a function name with an optional schema. It captures only the name, because

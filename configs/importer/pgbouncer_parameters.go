@@ -14,7 +14,7 @@ var pgbouncerRules = []rule{
 	{Taken, "listen.keepalive.idle", keepalive("idle"), []string{"tcp_keepidle=0"}},
 	{Taken, "listen.keepalive.interval", keepalive("interval"), []string{"tcp_keepintvl=0"}},
 	{Taken, "listen.keepalive.count", keepalive("count"), []string{"tcp_keepcnt=0"}},
-	{Unsupported, "use listen.keepalive to detect unreachable clients, and limits[].stalled for clients that stop reading", nil, []string{"tcp_user_timeout=0"}},
+	{Taken, "listen.keepalive, whose times add up to it; for clients that only stop reading, set limits[].stalled", userTimeout, []string{"tcp_user_timeout=0"}},
 	{NotNeeded, "pgproxy uses the operating system's defaults", nil, []string{"tcp_defer_accept=0", "tcp_socket_buffer=0", "listen_backlog=128"}},
 	{NotNeeded, "pgproxy sizes its buffers automatically", nil, []string{"pkt_buf=4096", "max_packet_size=2147483647", "sbuf_loopcnt=5"}},
 	{Unsupported, "pgproxy sends no message of its own at login", nil, []string{"login_notify_message="}},
