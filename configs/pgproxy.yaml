@@ -236,7 +236,7 @@ pool:
   # `idle` and `lifetime`. Range: 0 to `size`.
   min: 0
   # How long a client waits for a server connection before it gets SQLSTATE 53300. Clients are
-  # served in order of arrival. Range: 0 to 24h.
+  # served in order of arrival, unless they keep giving up. Range: 0 to 24h.
   wait: 10s
   # A server connection is closed after it has been idle for this long. Range: 1ms to 24h.
   idle: 10m

@@ -1,10 +1,12 @@
 package proxy
 
 import (
+	"errors"
 	"io"
 	"net"
 	"slices"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
@@ -106,6 +108,19 @@ func (c *client) namesApplication() bool {
 func (c *client) send(b []byte) error {
 	_, err := c.conn.Write(c.TakeUnsent(b))
 	return err
+}
+
+// Control implements departure.Socket.
+func (c *client) Control(f func(fd uintptr)) error {
+	sc, ok := c.raw.(syscall.Conn)
+	if !ok {
+		return errors.ErrUnsupported
+	}
+	raw, err := sc.SyscallConn()
+	if err != nil {
+		return err
+	}
+	return raw.Control(f)
 }
 
 // usesProtocol32 reports whether the client negotiated protocol 3.2 or later, which allows longer cancel

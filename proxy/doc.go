@@ -7,7 +7,7 @@
 //
 // A client passes through the files in this order: client_route.go, client_admit.go, session_start.go,
 // session_input.go, session_attach.go, session_output.go and session_end.go. A replication client goes from client_admit.go to
-// client_replication.go.
+// client_replication.go. session_departure.go has the rules for a client that leaves before it has its responses.
 //
 // # Owners
 //

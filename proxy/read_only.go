@@ -14,6 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -139,6 +140,7 @@ func (s *clientSession) tryReadOnlyServers(ctx context.Context, try func(ctx con
 			}
 			s.avoidReadOnlyServer(b.Name)
 		}
+		departure.NoteQueued(ctx)
 		select {
 		case <-time.After(readOnlyServerRetry):
 		case <-ctx.Done():

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/halfopen"
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 )
 
 // addrDrain keeps sessions from starting new transactions on local IP addresses that are about to be removed
@@ -161,6 +162,7 @@ func (s *Server) awaitAddrDrain(ctx context.Context, c *client) error {
 	if st == nil {
 		return nil
 	}
+	departure.NoteQueued(ctx)
 	select {
 	case <-st.done:
 		if st.addrLeft.Load() {

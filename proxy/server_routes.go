@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/internal/route"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -82,6 +83,7 @@ func isClosed(c <-chan struct{}) bool {
 // takes at most listen.drain.
 func (s *Server) awaitMoved(ctx context.Context, l route.Login) error {
 	for r := s.routes.Load(); r.moving(l); r = s.routes.Load() {
+		departure.NoteQueued(ctx)
 		select {
 		case <-r.settled:
 		case <-ctx.Done():
@@ -94,7 +96,7 @@ func (s *Server) awaitMoved(ctx context.Context, l route.Login) error {
 // whileRouted runs wait, which blocks until the authenticated client c can be served. If a reload changes the
 // client's destination meanwhile, whileRouted cancels wait and returns errRulesChanged, even if wait has succeeded.
 // The client cannot follow its route, because its password, HBA rule and privileges were checked for the old
-// destination.
+// destination. The wait also ends if the client leaves.
 func (s *Server) whileRouted(ctx context.Context, c *client, wait func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -106,7 +108,7 @@ func (s *Server) whileRouted(ctx context.Context, c *client, wait func(context.C
 	s.waitingLogins.Store(c, checkRoute)
 	defer s.waitingLogins.Delete(c)
 	checkRoute() // a reload misses a login that is not registered yet
-	err := wait(ctx)
+	err := departure.WatchLogin(ctx, c, wait)
 	if errors.Is(context.Cause(ctx), errRulesChanged) {
 		return errRulesChanged
 	}

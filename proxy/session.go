@@ -40,7 +40,7 @@ type clientSession struct {
 		client  outbound
 		servers [session.Standby + 1]*attachedConn
 		ctx     context.Context // canceled when the session ends; created on first use
-		cancel  context.CancelFunc
+		cancel  context.CancelCauseFunc
 		spawned int // number of goroutines and pool waits that must finish before the session is done
 		waiting int // number of goroutines blocked in wait
 		// progress is true if the session's state machine may now accept client input that it refused
@@ -58,6 +58,7 @@ type clientSession struct {
 		// draining primary. It is nil if none are waiting there.
 		pauseTimer *time.Timer
 		held       heldState
+		departure  departureState
 		sampleWait sampleWait
 		timer      *statementTimer // nil while log.slow is off
 		// lingerUntil is the time until which the session keeps its idle connection to the primary instead of
@@ -132,9 +133,9 @@ func (u *Upstream) newSession(ctx context.Context, c *client) *clientSession {
 // context returns a context that is canceled when the session ends. s.mu must be held.
 func (s *clientSession) context() context.Context {
 	if s.mu.ctx == nil {
-		s.mu.ctx, s.mu.cancel = context.WithCancel(s.parentCtx)
+		s.mu.ctx, s.mu.cancel = context.WithCancelCause(s.parentCtx)
 		if s.over() {
-			s.mu.cancel()
+			s.mu.cancel(s.endCause())
 		}
 	}
 	return s.mu.ctx
@@ -178,6 +179,9 @@ func (s *clientSession) serve(l *eventLoop, f func()) {
 		s.io.serving = l
 		f()
 		s.resumeInput(l)
+		if s.io.inputBlocked || s.mu.stage == stageClientGone {
+			s.watchDeparture()
+		}
 		s.io.serving = nil
 	})
 }

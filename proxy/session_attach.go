@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
@@ -26,7 +27,7 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 			s.release(sv, d)
 		}
 	}
-	if want.Conn.Slot != session.None && s.mu.attaching == session.None && !s.over() {
+	if want.Conn.Slot != session.None && s.mu.attaching == session.None && !s.over() && !s.mu.core.Closed() {
 		if s.client.transactionMode {
 			s.client.setWants(s.mu.core.Wants())
 		}
@@ -70,6 +71,7 @@ func (s *clientSession) fillSlot(slot session.Slot, serverConn *pool.LeasedConn)
 	s.env.stats.Add(stats.Assignments, 1)
 	if since := s.io.waitsSince.Swap(0); since != 0 {
 		s.env.stats.AddDuration(stats.WaitTime, since, s.env.time())
+		s.noteSlowAttach(since, s.env.time())
 	}
 	var defaults []pgwire.Parameter
 	if serverConn.Defaults != nil {
@@ -107,7 +109,13 @@ func (s *clientSession) beginAttach(slot session.Slot, backend string, w *pool.W
 	s.wakeAll()
 	s.spawn(func() {
 		defer stop(nil)
-		s.attach(ctx, slot, backend, w)
+		queued := func() {
+			s.locked(func() {
+				s.noteQueued()
+				s.watchDeparture()
+			})
+		}
+		s.attach(departure.OnQueued(ctx, queued), slot, backend, w)
 	})
 }
 
@@ -126,7 +134,7 @@ func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend s
 		s.locked(func() {
 			why := context.Cause(ctx)
 			// a pause or switchover may have started during the wait
-			unwanted = errors.Is(why, errCanceled) || errors.Is(why, errRerouted) || s.primaryBlocked(slot)
+			unwanted = errors.Is(why, errCanceled) || errors.Is(why, errRerouted) || departure.Canceled(ctx) || s.primaryBlocked(slot)
 			if placed = !unwanted && !s.over() && !s.mu.core.Closed(); placed {
 				s.mu.attaching = session.None
 				s.fillSlot(slot, serverConn)
@@ -255,7 +263,7 @@ func (s *clientSession) acquire(ctx context.Context, slot session.Slot, backend 
 	default:
 		serverConn, err = s.acquireStandby(ctx, backend)
 	}
-	for err == nil {
+	for err == nil && !departure.Canceled(ctx) {
 		s.mu.Lock()
 		suits := s.mu.core.Suits(serverConn.State)
 		s.mu.Unlock()
@@ -302,6 +310,9 @@ func (s *clientSession) enqueue(want session.ConnRequest) bool {
 		return false
 	}
 	s.mu.attaching, s.mu.cancelAttach = want.Slot, s.leaveQueue
+	if s.io.poolWait.w.Waiting() {
+		s.noteQueued()
+	}
 	// Count the wait as background work, so that the session cannot finish before the pool's callback has
 	// run.
 	s.mu.spawned++
@@ -371,7 +382,14 @@ func (s *clientSession) release(sv *attachedConn, left session.Detachment) {
 	switch {
 	case left.Disposal == session.Abandon:
 		serverConn.Abandon()
-	case left.Disposal == session.Finish, unread:
+	case left.Disposal == session.Finish, s.mu.departure.shut == sv.slot:
+		// Terminate keeps the server from logging a lost client. Its bytes must not complete a partial message.
+		if sv.state == writeReady && s.mu.core.Busy() != sv.slot {
+			_, _ = sv.sock.Write(pgwire.AppendEmpty(nil, pgwire.Terminate))
+		}
+		serverConn.Finish()
+		return
+	case unread:
 		serverConn.Terminate()
 	default:
 		serverConn.Tx, serverConn.State = left.Tx, left.State

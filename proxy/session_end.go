@@ -6,6 +6,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
@@ -72,12 +73,23 @@ func (s *clientSession) markOver() {
 	s.stopPauseTimer()
 	s.timeStatement(false) // the session may end during a slow statement
 	if s.mu.attaching != session.None {
-		s.mu.cancelAttach(context.Canceled)
+		s.mu.cancelAttach(s.endCause())
 	}
 	if s.mu.cancel != nil {
-		s.mu.cancel()
+		s.mu.cancel(s.endCause())
+	}
+	if t := s.mu.departure.timer; t != nil {
+		t.Stop()
 	}
 	s.wakeAll()
+}
+
+// endCause returns the cause with which the session's background work is canceled. s.mu must be held.
+func (s *clientSession) endCause() error {
+	if s.mu.departure.left {
+		return departure.ErrClientLeft
+	}
+	return context.Canceled
 }
 
 // unregister removes the session from all shared structures, such as the session list and the cancel

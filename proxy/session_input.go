@@ -126,7 +126,11 @@ func (s *clientSession) readServer(l *eventLoop, sv *attachedConn) (again bool) 
 	s.env.setTime(l.Now())
 	done := s.mu.core.Server(slot, buf[:n])
 	sv.unread = done < n
-	if err != nil {
+	switch {
+	case err == nil:
+	case s.mu.departure.shut == slot && k.leaseValid(): // the server has reacted to the client's close
+		s.endDeparted(buf[:n], s.mu.core.Paused())
+	default:
 		s.serverLost(slot, sv)
 	}
 	s.noteProgress()

@@ -26,7 +26,7 @@ const (
 	writeReady    writeState = iota // output is written immediately
 	writeDeferred                   // output is queued until the end of the loop's iteration
 	writeBlocked                    // output is queued until the socket has accepted the earlier output
-	writeFailed                     // output is discarded, because a write has failed
+	writeFailed                     // output is discarded, because a write has failed or the sending side is shut down
 )
 
 // pendingWrite is the output of one call into the session core for one peer.
@@ -80,6 +80,9 @@ func (s *clientSession) emit(o *outputs, input []byte) {
 	}
 	s.applyPrimaryBlock(s.cluster.State())
 	s.releasePromotedStandby()
+	if d := &s.mu.departure; d.queued || d.shut != session.None {
+		s.applyDeparture(input)
+	}
 	// Call the state machine's Settle method before collecting the output, because it may produce a query
 	// that has to be sent before a connection is released.
 	s.mu.core.Settle()

@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 )
 
 // errSilent marks errors for which the connection is closed without a message. PostgreSQL does the same in
@@ -316,7 +317,12 @@ func (x *exchange) setAccess(access *auth.Access, at time.Time) {
 func (x *exchange) lookUpAndProceed(ctx context.Context) (need, error) {
 	if !x.hasFreshAccess() {
 		at := time.Now()
-		x.setAccess(x.gate.Access(ctx, x.account()), at)
+		if err := departure.WatchLogin(ctx, x.Conn, func(ctx context.Context) error {
+			x.setAccess(x.gate.Access(ctx, x.account()), at)
+			return nil
+		}); err != nil {
+			return needClose, fmt.Errorf("%w: %w", err, errSilent)
+		}
 	}
 	return x.proceed(ctx)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/proxy/auth"
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 )
 
 // HoldLogin returns the result of lookUp for a login of user. While the only server that could look up the role is
@@ -26,6 +27,7 @@ func (c *Connector) HoldLogin(ctx context.Context, user string, limit, cache tim
 		if time.Since(awaited) >= authQueryTimeout || time.Since(began) >= limit {
 			return access
 		}
+		departure.NoteQueued(ctx)
 		select {
 		case <-time.After(fullServerPause):
 		case <-ctx.Done():

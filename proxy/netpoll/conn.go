@@ -30,6 +30,7 @@ type Conn struct {
 		forceRead bool   // set by the Again method, to force a read even without an epoll event
 		ended     bool   // true after EOF or an error was signaled; epoll will not report it again
 		blocked   bool   // true after a partial write, while EPOLLOUT is requested
+		grown     bool   // true after GrowReceiveBuffer has acted
 		everRead  bool   // true after the first Read, which shows that this is not a listener
 		ahead     []byte // bytes that were read ahead and not yet returned by Read
 		failed    error  // error that ended reading, including io.EOF

@@ -37,7 +37,8 @@
 // with pool.bounded, max_connections of the first matching entry of `limits`, and that of the backend. Waiters are
 // served in order of arrival, except that a waiter blocked by a limit does not hold up waiters to which that
 // limit does not apply. The pool closes an idle connection with a different key if that frees capacity. A
-// waiter for the primary keeps its position in the queue across failovers (await_primary.go).
+// waiter for the primary keeps its position in the queue across failovers (await_primary.go). While clients keep
+// giving up in a queue, its newest waiter is served first (departure.go).
 //
 // The pool discovers the server's own limits from refused logins (server_refusal.go). When the server is
 // short of slots, the pool closes idle connections for the benefit of the server's other clients (slots.go).
@@ -64,6 +65,7 @@
 //   - backendPool.suspectIdle checks a server once after that server has closed a connection.
 //   - backendPool.closeAndWait closes an idle connection after the server has refused a login for lack of
 //     slots. It ends when the server has freed the slot.
+//   - LeasedConn.awaitExit waits until the server has closed the connection of a departed client.
 //   - Pool.warmOne opens one connection for pool.min. It ends when the connection is idle or closed.
 //   - closeWithReset, called by Abandon, dials the server once to reset a lost connection. It ends when the
 //     server responds or the kernel gives up after two minutes. Run does not wait for it.

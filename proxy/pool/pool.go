@@ -198,10 +198,12 @@ func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, erro
 		switch {
 		case fresh:
 			var err error
-			limited, done := p.withHoldTimeout(ctx, w)
+			login, endLogin := outlastClient(ctx)
+			limited, done := p.withHoldTimeout(login, w)
 			var again bool
 			c, again, err = p.dial(limited, g, w.request, w.starting)
 			done()
+			endLogin()
 			if again {
 				w.requeued = true
 				continue

@@ -138,11 +138,13 @@ func (bp *backendPool) reserve(w *Waiter, up *userPool) {
 func (bp *backendPool) dispatch() (out []*BackendConn) {
 	bp.round++
 	for {
-		w, up := bp.nextWaiter()
-		if w == nil {
+		up := bp.nextQueue()
+		if up == nil {
 			break
 		}
+		w := up.next()
 		if c := up.take(w.request); c != nil {
+			up.congestion.served = true
 			bp.dequeue(w)
 			bp.grant(w, c)
 			continue
@@ -151,6 +153,7 @@ func (bp *backendPool) dispatch() (out []*BackendConn) {
 			up.blockedRound = bp.round
 			continue
 		}
+		up.congestion.served = true
 		bp.leaveUserPool(w, up)
 		bp.reserve(w, up)
 	}
@@ -158,9 +161,10 @@ func (bp *backendPool) dispatch() (out []*BackendConn) {
 	return out
 }
 
-// nextWaiter returns the earliest request that is still waiting for an idle connection or free capacity. It
+// nextQueue returns the user pool with the earliest request that waits for an idle connection or free capacity. It
 // skips the user pools that the current call of dispatch has found to be blocked by a limit.
-func (bp *backendPool) nextWaiter() (w *Waiter, up *userPool) {
+func (bp *backendPool) nextQueue() (up *userPool) {
+	var w *Waiter
 	for _, o := range bp.queues {
 		if o.blockedRound == bp.round {
 			continue
@@ -169,7 +173,7 @@ func (bp *backendPool) nextWaiter() (w *Waiter, up *userPool) {
 			w, up = head, o
 		}
 	}
-	return w, up
+	return up
 }
 
 // startLogins starts pending logins, up to pool.connects at a time. While the primary is not accepting
@@ -322,10 +326,9 @@ func (p *Pool) Awaited(lc *LeasedConn) bool {
 	return lc.userPool.firstWaiterAccepts(lc.BackendConn)
 }
 
-// firstWaiterAccepts reports whether the first waiter in the queue can use c.
+// firstWaiterAccepts reports whether the waiter that is served next can use c.
 func (up *userPool) firstWaiterAccepts(c *BackendConn) bool {
-	at := up.waiting.Front()
-	return at != nil && at.Value.(*Waiter).request.accepts(c)
+	return up.waiting.Len() > 0 && up.next().request.accepts(c)
 }
 
 // userPoolOn returns the user's pool on the named backend, or nil.

@@ -69,6 +69,8 @@ type userPool struct {
 	unreplaced [loginReasons]int // closed connections that have not been replaced yet, by reason
 	// accepted is true if the server has accepted a login for this user pool.
 	accepted bool
+
+	congestion congestion
 }
 
 // userPool returns the user pool for key, creating it if necessary.

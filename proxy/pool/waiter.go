@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
@@ -103,6 +104,7 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, unusable *BackendConn)
 	default:
 	}
 	var tick time.Duration
+	var queued bool
 	p.locked(func() []*BackendConn {
 		out := p.reconcile()
 		if unusable != nil {
@@ -121,11 +123,14 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, unusable *BackendConn)
 			}
 			out = append(out, more...)
 		}
-		if w.state.waits() {
+		if queued = w.state.waits(); queued {
 			tick = p.recheckDelay(time.Until(p.deadline(w)))
 		}
 		return out
 	})
+	if queued {
+		departure.NoteQueued(ctx)
+	}
 	select {
 	case g := <-w.grant: // usually the grant is immediate and no timer is needed
 		if g.err == nil {
@@ -240,15 +245,16 @@ func (p *Pool) endWait(w *Waiter, why func() error) (g grant, left bool) {
 			return nil
 		}
 		g, left = grant{err: err}, true
-		out := p.withdraw(w)
+		out := p.withdraw(w, err)
 		w.end()
 		return out
 	})
 	return g, left
 }
 
-// withdraw removes w from its list without serving it.
-func (p *Pool) withdraw(w *Waiter) []*BackendConn {
+// withdraw removes w from its list without serving it, for the reason why.
+func (p *Pool) withdraw(w *Waiter, why error) []*BackendConn {
+	w.noteDeparture(why)
 	switch w.state {
 	case awaitsPrimary:
 		p.awaitingList(w).Remove(w.at)
@@ -267,7 +273,7 @@ func (p *Pool) withdraw(w *Waiter) []*BackendConn {
 // same Waiter.
 
 // NewWaiter returns a reusable Waiter for Enqueue. onGrant is called each time the Waiter is served, after the pool's
-// lock has been released. It must not block. Until that call, GiveUp is the only method that may be used.
+// lock has been released. It must not block. Until that call, only GiveUp and Waiting may be used.
 func (p *Pool) NewWaiter(onGrant func()) *Waiter {
 	return &Waiter{parent: p, grant: make(chan grant, 1), onGrant: onGrant}
 }
@@ -293,6 +299,9 @@ func (w *Waiter) Enqueue(b cluster.Backend, r *Request) bool {
 	terminate(out)
 	return true
 }
+
+// Waiting reports whether w has yet to be served after Enqueue.
+func (w *Waiter) Waiting() bool { return len(w.grant) == 0 }
 
 // setTimer schedules a call of endOverdue after the given duration. The caller must hold Pool.mu.
 func (w *Waiter) setTimer(after time.Duration) {
@@ -333,7 +342,7 @@ func (w *Waiter) GiveUp(why error) {
 
 // fail removes w from its list and delivers the error why to it.
 func (p *Pool) fail(w *Waiter, why error) []*BackendConn {
-	out := p.withdraw(w)
+	out := p.withdraw(w, why)
 	w.deliver(grant{err: why})
 	return out
 }
