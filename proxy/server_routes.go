@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
@@ -20,7 +21,19 @@ type routes struct {
 	// settled is closed when all those sessions have ended. Both are nil before the first reload.
 	replaced []*routes
 	settled  chan struct{}
+	// drains has a channel for each origin of such sessions, which is closed when they have ended. The map is complete,
+	// and may be read, once listed is closed.
+	drains map[origin]chan struct{}
+	listed chan struct{}
 }
+
+// origin is a route of an earlier configuration, and one database to which it led.
+type origin struct {
+	route    *route.Route
+	database string
+}
+
+func originOf(r *route.Route, l route.Login) origin { return origin{r, destinationOf(r, l).DBName} }
 
 // mainRoute applies to the clients that no route matches, unless they are refused.
 var mainRoute = &route.Route{Destination: route.Destination{Cluster: MainCluster}}
@@ -57,17 +70,27 @@ func (r *routes) follow(was *route.Route, l route.Login) (now *route.Route, same
 	return now, now == was || destinationOf(now, l) == destinationOf(was, l)
 }
 
-// moving reports whether sessions of the same login may still be running in another database or cluster. A new
-// session has to wait for them, because the application would otherwise write to both.
-func (r *routes) moving(l route.Login) bool {
+// pendingDrain returns nil unless sessions of the login's previous route may still be running in another database or
+// cluster. A new session then has to wait for the channel and ask again, because the application would otherwise write
+// to both.
+func (r *routes) pendingDrain(l route.Login) <-chan struct{} {
 	if len(r.replaced) == 0 || isClosed(r.settled) {
-		return false
+		return nil
 	}
 	now := destinationOf(r.find(l), l)
-	return slices.ContainsFunc(r.replaced, func(old *routes) bool {
-		was := destinationOf(old.find(l), l)
-		return was.Cluster != "" && (was.Cluster != now.Cluster || was.DBName != now.DBName)
-	})
+	for _, old := range r.replaced {
+		from := old.find(l)
+		if was := destinationOf(from, l); was.Cluster == "" || was.Cluster == now.Cluster && was.DBName == now.DBName {
+			continue
+		}
+		if !isClosed(r.listed) {
+			return r.listed
+		}
+		if ended := r.drains[originOf(from, l)]; ended != nil && !isClosed(ended) {
+			return ended
+		}
+	}
+	return nil
 }
 
 func isClosed(c <-chan struct{}) bool {
@@ -82,10 +105,10 @@ func isClosed(c <-chan struct{}) bool {
 // awaitMoved blocks while sessions of the same login are ending at the previous destination of its route. That
 // takes at most listen.drain.
 func (s *Server) awaitMoved(ctx context.Context, l route.Login) error {
-	for r := s.routes.Load(); r.moving(l); r = s.routes.Load() {
+	for drain := s.routes.Load().pendingDrain(l); drain != nil; drain = s.routes.Load().pendingDrain(l) {
 		departure.NoteQueued(ctx)
 		select {
-		case <-r.settled:
+		case <-drain:
 		case <-ctx.Done():
 			return errShutdown
 		}
@@ -120,6 +143,8 @@ func (s *Server) useRoutes(next *routes) {
 	s.mu.Lock()
 	old := s.routes.Load()
 	next.replaced, next.settled = []*routes{{table: old.table, refusesUnrouted: old.refusesUnrouted}}, make(chan struct{})
+	next.drains, next.listed = make(map[origin]chan struct{}), make(chan struct{})
+	defer close(next.listed)
 	if !isClosed(old.settled) {
 		next.replaced = append(next.replaced, old.replaced...)
 	}
@@ -132,11 +157,13 @@ func (s *Server) useRoutes(next *routes) {
 	for _, checkRoute := range s.waitingLogins.Range {
 		checkRoute.(func())()
 	}
-	var moved []*clientSession
+	moved, count := make(map[origin][]*clientSession), 0
 	for _, cs := range s.allSessions() {
 		cs.update(func() {
 			if cs.followRoutes(); cs.mu.rerouted {
-				moved = append(moved, cs)
+				from := originOf(cs.client.currentRoute(), cs.client.requested)
+				moved[from] = append(moved[from], cs)
+				count++
 			}
 		})
 	}
@@ -144,10 +171,19 @@ func (s *Server) useRoutes(next *routes) {
 		close(next.settled)
 		return
 	}
-	s.log.Info("the route of some sessions has changed; they end when they are idle", "sessions", len(moved))
+	s.log.Info("the route of some sessions has changed; they end when they are idle", "sessions", count)
+	var draining sync.WaitGroup
+	for from, sessions := range moved {
+		ended := make(chan struct{})
+		next.drains[from] = ended
+		draining.Go(func() {
+			defer close(ended)
+			endWithin(sessions, s.cfg.Load().Listen.Drain)
+		})
+	}
 	go func() {
 		defer close(next.settled)
-		endWithin(moved, s.cfg.Load().Listen.Drain)
+		draining.Wait()
 	}()
 }
 

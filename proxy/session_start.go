@@ -238,7 +238,7 @@ func (u *Upstream) paramsIfReady(c *client) *pool.InitialParams {
 	state := u.cluster.State()
 	b := state.UpPrimary()
 	if c.readOnly || !c.startsDetached || b == nil || state.PrimaryBlock() == cluster.BlockAll || u.server.addrDrainFor(c) != nil ||
-		u.server.routes.Load().moving(c.requested) || u.cluster.Database(c.Database).Catalog.NeedsLoad() {
+		u.server.routes.Load().pendingDrain(c.requested) != nil || u.cluster.Database(c.Database).Catalog.NeedsLoad() {
 		return nil
 	}
 	return u.knownParams(*b, c)
