@@ -39,6 +39,7 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 			if !s.enqueue(want.Conn) {
 				s.beginAttach(want.Conn.Slot, want.Conn.Standby, nil)
 			}
+			s.watchStandbyQueue(fullStandbyWait)
 		}
 	}
 	if want.Shown.Number > 0 {
@@ -98,8 +99,8 @@ func (s *clientSession) slotOf(k *socket) *attachedConn {
 	return nil
 }
 
-// errRerouted cancels the wait for a connection to the primary when a standby can serve the session instead.
-var errRerouted = errors.New("a standby may serve the session")
+// errRerouted cancels the wait for a connection when another server can serve the session instead.
+var errRerouted = errors.New("another server may serve the session")
 
 // beginAttach starts a goroutine that acquires a connection for slot. w is the session's existing entry in
 // the pool's queue, or nil. s.mu must be held.

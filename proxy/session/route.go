@@ -101,6 +101,22 @@ func (pl *router) clearRequest() {
 	pl.attaching, pl.wantedStandby, pl.wantsLastWriteConn = None, "", false
 }
 
+// RedirectRead withdraws the request for a standby connection if choose finds another server for the waiting batch, and
+// reports whether it did. choose gets the batch's hint, and returns a name as Env.Choose does. The batch is routed
+// again, so a new standby must have caught up like the first.
+func (c *Core) RedirectRead(choose func(hint lb.Target) (name string, ok bool)) bool {
+	b := &c.input.batch
+	if c.router.requestedSlot() != Standby || b.slot != Standby || b.begun() {
+		return false
+	}
+	name, ok := choose(b.hint)
+	if ok {
+		c.router.clearRequest()
+		b.slot, b.state, b.candidate, b.readsOnPrimary = None, max(b.state, batchRoutable), name, name == ""
+	}
+	return ok
+}
+
 // chosenStandby returns the name of the standby that chooseRead selected for the next connection request.
 // wantLastWrite sets whether to request the connection that ran the session's last write.
 func (pl *router) chosenStandby() string   { return pl.wantedStandby }

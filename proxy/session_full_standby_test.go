@@ -1,0 +1,82 @@
+package proxy
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/pool"
+)
+
+// TestReadLeavesFullStandby queues reads for h2, whose only connection is in use, and then lets another server take reads.
+func TestReadLeavesFullStandby(t *testing.T) {
+	t.Parallel()
+	l := &readers{leased: newLeased(t, 2, func(cfg *Config, s *Server) {
+		cfg.Pool.Mode, cfg.Pool.Size, cfg.Listen.ReadOnly = pool.Transaction, 1, "127.0.0.1:0"
+		cfg.Balance.Consistency = lb.ConsistencyEventual
+		if s == nil {
+			return
+		}
+		s.cluster.Observations = func() map[string]cluster.Observation {
+			all := make(map[string]cluster.Observation)
+			for _, b := range s.cluster.State().Backends {
+				all[b.Name] = cluster.Observation{Backend: b.Name, Alive: true, Ready: true, Role: b.Role}
+			}
+			return all
+		}
+	})}
+	setWeights := func(h1, h3 int) {
+		l.change(func(s *cluster.State) { s.Backend("h1").Weight, s.Backend("h3").Weight = h1, h3 })
+		await.Until(t, "the routing has the weights", func(context.Context) error {
+			return await.Equal(weightsOf(l.cluster.Routing.Load()), weights{int32(h1), int32(1 + h3)})
+		})
+	}
+	setWeights(0, 0)
+	reader, report := l.reader(), l.client()
+	if _, err := report.Exec(t.Context(), "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"); err != nil {
+		t.Fatal(err)
+	}
+	value(t, report, "SELECT count(*) FROM t")
+	for i, c := range []struct {
+		conn   *pgx.Conn
+		hint   string
+		h1, h3 int
+		want   string
+	}{
+		{conn: l.client(), h1: 1, want: "h1"},
+		{conn: l.client(), h3: 1, want: "h3"},
+		{conn: l.client(), hint: "/* pgproxy: standby */", h3: 1, want: "h3"},
+		{conn: reader, h3: 1, want: "h3"},
+	} {
+		setWeights(0, 0)
+		done := execLater(t, c.conn, fmt.Sprint(c.hint, "SELECT n FROM t WHERE n = ", i))
+		await.True(t, "the read is queued", func() bool { return l.cluster.Pools.Queued() == 1 })
+		var waiter *clientSession
+		for _, s := range l.all() {
+			if s.io.waitsSince.Load() != 0 {
+				waiter = s
+			}
+		}
+		if c.hint != "" || c.conn == reader {
+			setWeights(1, 0)
+		}
+		waiter.locked(func() {
+			if waiter.leaveFullStandby() {
+				t.Errorf("read %d left the queue, want it to stay while no other server is eligible", i)
+			}
+		})
+		setWeights(c.h1, c.h3)
+		await.True(t, "the read leaves the queue before pool.wait", func() bool { return len(done) > 0 }, await.Limit(testPatience/2))
+		err := <-done
+		waiter.locked(func() {
+			if got := waiter.client.lastServer.backend; err != nil || got != c.want {
+				t.Errorf("read %d ran on %s with error %v, want %s", i, got, err, c.want)
+			}
+		})
+	}
+}
