@@ -108,7 +108,7 @@ func (x *exchange) finishLongQuery(slot Slot, l *longStatement, v *lb.Verdict, s
 		return
 	}
 	e.verdict = v
-	if needsText(v) {
+	if needsText(v, sql) {
 		e.text = sql
 	}
 	command := x.statements.commandOf(&message{typ: pgwire.Query, verdict: v})

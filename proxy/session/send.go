@@ -2,6 +2,7 @@ package session
 
 import (
 	"bytes"
+	"regexp"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
@@ -166,7 +167,7 @@ func (x *exchange) prepareQuery(slot Slot, m *message, e *pendingResponse, b []b
 	s := x.server[slot]
 	v := m.verdict
 	e.verdict, e.setter = v, m.setter
-	if needsText(v) {
+	if needsText(v, b[pgwire.HeaderLen:]) {
 		sql, _, _ := pgwire.CString(b[pgwire.HeaderLen:])
 		e.text = bytes.Clone(sql)
 	}
@@ -182,7 +183,7 @@ func (x *exchange) prepareQuery(slot Slot, m *message, e *pendingResponse, b []b
 
 // needsText reports whether the SQL of a query must be kept until its response arrives, because the
 // classification v alone does not determine its effect on the session.
-func needsText(v *lb.Verdict) bool {
+func needsText(v *lb.Verdict, sql []byte) bool {
 	const effects = lb.EffectSetConfig | lb.EffectSet | lb.EffectSetLocal | lb.EffectMeaning | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectPrepare | lb.EffectDeallocate | lb.EffectListen | lb.EffectUnpin
 	switch {
 	case v.Unknown:
@@ -191,8 +192,14 @@ func needsText(v *lb.Verdict) bool {
 		// Ending a transaction creates no session state. It can only drop some, such as temporary tables.
 		return false
 	}
-	return v.Effects&effects != 0 && v.Effects&lb.EffectUnknownInSession == 0
+	return v.Effects&lb.EffectUnknownInSession == 0 && (v.Effects&effects != 0 || v.Effects&lb.EffectDDL != 0 && spellsOutDDL(sql))
 }
+
+// spellsOutDDL reports whether sql appears to contain its DDL, as opposed to calling code that runs it. Without the text,
+// Env.CatalogChanged must assume new code that changes settings, which pins all writers until the catalog is reloaded.
+func spellsOutDDL(sql []byte) bool { return ddlCommand.Match(sql) }
+
+var ddlCommand = regexp.MustCompile(`(?i)\b(?:create|alter|drop|grant|revoke|comment)\s`)
 
 // failBatch answers the queued batch with the ErrorResponse raw instead of sending it to a server.
 func (x *exchange) failBatch(raw []byte) {
