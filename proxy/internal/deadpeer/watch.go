@@ -71,6 +71,11 @@ func (w *Watch) Run(ctx context.Context, others iter.Seq[Socket], keepalive func
 	}
 }
 
+// fatalSilence returns the silence that a connection has reached in the last sweep before its keepalive time.
+func fatalSilence(keepalive time.Duration) time.Duration {
+	return keepalive - min(keepalive/sweepsPerLimit, maxInterval)
+}
+
 // sweep ends the connections of dead peers. It takes and returns the sockets that are waiting for a response, with true for
 // those that it has ended. A peer counts as dead only in the second sweep, because its response may be on the way.
 func sweep(all []Socket, before map[Socket]bool, log *slog.Logger) (suspects map[Socket]bool) {
@@ -83,8 +88,7 @@ func sweep(all []Socket, before map[Socket]bool, log *slog.Logger) (suspects map
 				return
 			}
 			ended, suspected := before[socket]
-			// End the connection in the last sweep before the limit.
-			if limit := keepaliveTime(fd); suspected && !ended && limit > 0 && silence(info) >= limit-limit/sweepsPerLimit {
+			if limit := keepaliveTime(fd); suspected && !ended && limit > 0 && silence(info) >= fatalSilence(limit) {
 				log.Warn("closing a connection whose peer has stopped responding", "peer", peerOf(fd), "after", silence(info))
 				end(fd)
 				ended = true

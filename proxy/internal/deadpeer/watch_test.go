@@ -3,6 +3,7 @@ package deadpeer
 import (
 	"net"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -43,5 +44,14 @@ func TestClosedSocketsAreForgotten(t *testing.T) {
 	}
 	if got := len(w.mu.added); got > 2 {
 		t.Errorf("the watch has %d sockets, want at most 2", got)
+	}
+}
+
+// TestLongKeepaliveKeepsItsProbes checks that the margin does not grow beyond one sweep, which would cut an idle
+// connection after fewer probes than listen.keepalive.count.
+func TestLongKeepaliveKeepsItsProbes(t *testing.T) {
+	const keepalive = time.Hour + 9*10*time.Second
+	if got, want := fatalSilence(keepalive), time.Hour+8*10*time.Second; got <= want {
+		t.Errorf("fatalSilence(%v) = %v, want more than %v, the time of the last probe", keepalive, got, want)
 	}
 }
