@@ -3,6 +3,8 @@ package session
 import (
 	"slices"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/lb"
 )
 
 // ddlEnv records the arguments of CatalogChanged.
@@ -23,6 +25,15 @@ func TestSimpleDDLKeepsItsText(t *testing.T) {
 		c.Server(Primary, slices.Concat(serverMessage(t, "C ALTER TABLE"), serverMessage(t, "Z I")))
 		if want := []string{sql}; !slices.Equal(env.texts, want) {
 			t.Errorf("CatalogChanged got %q, want %q", env.texts, want)
+		}
+	}
+}
+
+// TestCalledDDLIsNotSpelledOut checks that the text does not vouch for a query whose called code may run further DDL.
+func TestCalledDDLIsNotSpelledOut(t *testing.T) {
+	for sql, effect := range map[string]lb.Effect{"CREATE TABLE u (); CALL install()": lb.EffectCall, "CREATE TABLE u (); SELECT install()": lb.EffectMayChangeState} {
+		if needsText(&lb.Verdict{Statements: 2, Effects: lb.EffectDDL | effect}, []byte(sql)) {
+			t.Errorf("needsText(%q) = true, want false", sql)
 		}
 	}
 }

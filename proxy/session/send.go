@@ -192,12 +192,14 @@ func needsText(v *lb.Verdict, sql []byte) bool {
 		// Ending a transaction creates no session state. It can only drop some, such as temporary tables.
 		return false
 	}
-	return v.Effects&lb.EffectUnknownInSession == 0 && (v.Effects&effects != 0 || v.Effects&lb.EffectDDL != 0 && spellsOutDDL(sql))
+	return v.Effects&lb.EffectUnknownInSession == 0 && (v.Effects&effects != 0 || v.Effects&lb.EffectDDL != 0 && spellsOutDDL(v, sql))
 }
 
 // spellsOutDDL reports whether sql appears to contain its DDL, as opposed to calling code that runs it. Without the text,
 // Env.CatalogChanged must assume new code that changes settings, which pins all writers until the catalog is reloaded.
-func spellsOutDDL(sql []byte) bool { return ddlCommand.Match(sql) }
+func spellsOutDDL(v *lb.Verdict, sql []byte) bool {
+	return v.Effects&(lb.EffectCall|lb.EffectMayChangeState) == 0 && ddlCommand.Match(sql)
+}
 
 var ddlCommand = regexp.MustCompile(`(?i)\b(?:create|alter|drop|grant|revoke|comment)\s`)
 
