@@ -45,10 +45,11 @@ type clientSession struct {
 		waiting int // number of goroutines blocked in wait
 		// progress is true if the session's state machine may now accept client input that it refused
 		// earlier.
-		progress     bool
-		stage        sessionStage
-		attaching    session.Slot            // slot for which a connection is being acquired, or None
-		cancelAttach context.CancelCauseFunc // cancels the acquisition for the slot in attaching
+		progress      bool
+		stage         sessionStage
+		attaching     session.Slot            // slot for which a connection is being acquired, or None
+		cancelAttach  context.CancelCauseFunc // cancels the acquisition for the slot in attaching
+		attachStopped error                   // the cause that stopAttach has given to that acquisition, or nil
 		// visibilityRequest is the sequence number of the last check that was submitted to the
 		// visibilityChecker. It keeps the same check from being submitted twice.
 		visibilityRequest uint32

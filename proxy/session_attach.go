@@ -120,6 +120,16 @@ func (s *clientSession) beginAttach(slot session.Slot, backend string, w *pool.W
 	})
 }
 
+// stopAttach cancels the current acquisition, and reports whether why is its cause. An earlier cause stays, so that a
+// cancel request and a change of server cannot hide each other. s.mu must be held.
+func (s *clientSession) stopAttach(why error) bool {
+	if s.mu.attachStopped == nil {
+		s.mu.attachStopped = why
+		s.mu.cancelAttach(why)
+	}
+	return errors.Is(s.mu.attachStopped, why)
+}
+
 // attach acquires the server connection that the session core has requested and puts it into slot. It blocks.
 func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend string, w *pool.Waiter) {
 	var serverConn *pool.LeasedConn
@@ -162,7 +172,7 @@ func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, back
 	if err == nil && canceled {
 		err = errCanceled
 	}
-	s.mu.attaching = session.None
+	s.mu.attaching, s.mu.attachStopped = session.None, nil
 	if since := s.io.waitsSince.Swap(0); since != 0 {
 		s.logPoolTimeout(err, time.Duration(monotonic.Now()-since))
 	}

@@ -42,8 +42,7 @@ func (s *clientSession) CancelWaiting(ctx context.Context) (canceled bool) {
 				canceled = true
 				return
 			case s.mu.attaching != session.None:
-				s.mu.cancelAttach(errCanceled)
-				if s.mu.attaching == session.Primary {
+				if s.stopAttach(errCanceled) && s.mu.attaching == session.Primary {
 					canceled = true
 					return
 				}

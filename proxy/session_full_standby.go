@@ -1,10 +1,12 @@
 package proxy
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -13,6 +15,8 @@ import (
 // fullStandbyWait is how long a read waits in the queue of a standby before it looks for a server with room, and how
 // often it looks again. Shorter waits are normal in a busy pool, and must not override the weights.
 const fullStandbyWait = 100 * time.Millisecond
+
+var errStandbyFull = fmt.Errorf("%w: %w", errRerouted, departure.ErrOtherServer)
 
 // watchStandbyQueue schedules leaveFullStandby if the session may be waiting for a connection to a standby. One timer
 // serves all waits that begin while it runs. s.mu must be held.
@@ -34,8 +38,8 @@ func (s *clientSession) checkStandbyQueue() {
 	left := fullStandbyWait - time.Duration(monotonic.Now()-s.io.waitsSince.Load())
 	if left <= 0 {
 		left = fullStandbyWait
-		if s.awaitsStandby() && s.mu.departure.queued && s.leaveFullStandby() {
-			s.mu.cancelAttach(errRerouted)
+		if s.awaitsStandby() && s.mu.departure.queued && s.mu.attachStopped == nil && s.leaveFullStandby() {
+			s.stopAttach(errStandbyFull)
 		}
 		s.env.setTime(0)
 	}

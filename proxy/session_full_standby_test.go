@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 
@@ -78,5 +79,17 @@ func TestReadLeavesFullStandby(t *testing.T) {
 				t.Errorf("read %d ran on %s with error %v, want %s", i, got, err, c.want)
 			}
 		})
+	}
+}
+
+// TestFirstCauseEndsTheWait checks that a cancel request counts as done only if it is what ends the wait.
+func TestFirstCauseEndsTheWait(t *testing.T) {
+	for _, causes := range [][2]error{{errCanceled, errStandbyFull}, {errStandbyFull, errCanceled}} {
+		var s clientSession
+		var ended error
+		s.mu.cancelAttach = func(why error) { ended = why }
+		if first, second := s.stopAttach(causes[0]), s.stopAttach(causes[1]); !first || second || !errors.Is(ended, causes[0]) {
+			t.Errorf("stopAttach returned %v and %v, and the cause is %q; want true, false and %q", first, second, ended, causes[0])
+		}
 	}
 }

@@ -54,14 +54,16 @@ func (lc *LeasedConn) awaitExit(ctx context.Context) {
 const orphanLoginTime = 5 * time.Second
 
 // outlastClient returns the context for a login on a server. It ends with ctx, but orphanLoginTime later if the client
-// has left. The first waiter of a long queue is about to give up, so an overloaded pool would otherwise abort every login.
+// has left pgproxy or this server. The first waiter of a long queue is about to do so, and an
+// overloaded pool would otherwise abort every login.
 func outlastClient(ctx context.Context) (context.Context, context.CancelFunc) {
-	if ctx.Err() != nil && !departure.Canceled(ctx) {
+	left := func() bool { return departure.Canceled(ctx) || errors.Is(context.Cause(ctx), departure.ErrOtherServer) }
+	if ctx.Err() != nil && !left() {
 		return ctx, func() {}
 	}
 	login, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
-		if departure.Canceled(ctx) {
+		if left() {
 			select {
 			case <-time.After(orphanLoginTime):
 			case <-login.Done():

@@ -42,13 +42,19 @@ func runImpatiently(p *Pool, patience, work time.Duration) bool {
 }
 
 func TestLoginOutlastsItsClient(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := slowLoginPool()
-		runImpatiently(p, time.Millisecond, 0)
-		if got := p.Open(); got != 1 {
-			t.Errorf("the pool has %d connections, want 1", got)
-		}
-	})
+	for _, why := range []error{departure.ErrClientLeft, departure.ErrOtherServer} {
+		synctest.Test(t, func(t *testing.T) {
+			p := slowLoginPool()
+			ctx, cancel := context.WithTimeoutCause(t.Context(), time.Millisecond, why)
+			defer cancel()
+			if lc, err := p.AcquirePrimary(ctx, testRequest("u")); err == nil {
+				p.Release(lc, true)
+			}
+			if got := p.Open(); got != 1 {
+				t.Errorf("after %q, the pool has %d connections, want 1", why, got)
+			}
+		})
+	}
 }
 
 // TestCongestedQueueRecovers blocks a pool at half load for 5 s. Each client tries three times for a second.

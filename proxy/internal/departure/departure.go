@@ -33,6 +33,9 @@ var ErrClientLeft = &pgwire.Error{
 	Message: "pgproxy: the client closed its connection while waiting, so its unsent statements were discarded",
 }
 
+// ErrOtherServer marks the cause of a wait that was canceled because its client has found room on another server.
+var ErrOtherServer = errors.New("the client has left the queue of a full server")
+
 // Canceled reports whether ctx was canceled because its client has left.
 func Canceled(ctx context.Context) bool { return errors.Is(context.Cause(ctx), ErrClientLeft) }
 
