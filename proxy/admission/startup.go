@@ -8,12 +8,11 @@ import (
 	"net/netip"
 	"sync"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/pgproxy/pgproxy/internal/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 )
 
 // Startup drives one client from accept to the start of its session. The client's event loop calls Readable,
@@ -144,10 +143,7 @@ func (s *Startup) spawn(f func(ctx context.Context) (need, error)) {
 
 // hasLeft reports whether the client has closed its connection, even if some of its input is still unread.
 func (s *Startup) hasLeft() (left bool) {
-	err := s.Conn.Control(func(fd uintptr) {
-		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
-		left = err == nil && n > 0
-	})
+	err := s.Conn.Control(func(fd uintptr) { left = departure.DescriptorHungUp(fd) })
 	return left || err != nil
 }
 
