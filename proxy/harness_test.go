@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/loops"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/admission"
@@ -34,7 +35,7 @@ func testConfig(t *testing.T) Config {
 		Listen: DefaultListen(), Auth: DefaultAuth(), BackendTLS: backend.DefaultTLS(),
 		Pool: pool.Default(), Balance: lb.Default(), Hold: pool.DefaultHold(),
 	}
-	cfg.Listen.Address = "127.0.0.1:0"
+	cfg.Listen.Address, cfg.Listen.Loops = "127.0.0.1:0", loops.Count()
 	cfg.Auth.HBAFile = writeFile(t, "local all all trust\nhost all all all trust\nhost replication all all trust\n")
 	return cfg
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/loops"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
@@ -24,7 +25,7 @@ import (
 func scramServer(t testing.TB) *Server {
 	t.Helper()
 	cfg := Config{Listen: DefaultListen(), Auth: DefaultAuth(), BackendTLS: backend.DefaultTLS(), Pool: pool.Default(), Hold: pool.DefaultHold()}
-	cfg.Listen.Address = "127.0.0.1:0"
+	cfg.Listen.Address, cfg.Listen.Loops = "127.0.0.1:0", loops.Count()
 	s, err := New(cfg, Deps{
 		Cluster: newFakeCluster(testState()), Logger: slog.New(slog.DiscardHandler), Registerer: prometheus.NewRegistry(),
 		Observations: func() map[string]cluster.Observation { return nil }, RequestProbe: func(string) {},

@@ -19,6 +19,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/loops"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -75,11 +76,11 @@ func newFront(t *testing.T, name, clients, status string) *front {
 	f.port, _ = strconv.Atoi(clients[strings.LastIndexByte(clients, ':')+1:])
 	f.common = fmt.Sprintf(`name: %s
 data_dir: data
-listen: {address: %q, tls: {mode: disable}, drain: 1s, startup: {max_half_open: %d}}
+listen: {address: %q, loops: %d, tls: {mode: disable}, drain: 1s, startup: {max_half_open: %d}}
 monitor: {user: %s, password_file: monitor.password}
 metrics: {listen: %q}
 pcp: {listen: "", unix_socket: pcp.sock}
-`, name, clients, maxHalfOpen, pgtest.MonitorUser, status)
+`, name, clients, loops.Count(), maxHalfOpen, pgtest.MonitorUser, status)
 	f.write("monitor.password", pgtest.Password(pgtest.MonitorUser))
 	return f
 }

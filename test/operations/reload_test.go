@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -17,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/loops"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
@@ -180,12 +182,13 @@ func TestReload(t *testing.T) {
 	r.awaitEvent("file_faulty", "levitate")
 
 	// A change that needs a restart is reported but not applied.
-	r.edit("max_clients: 0, levitate: 1", "max_clients: 100, loops: 7", "pool: {mode: session}", "pool: {mode: transaction, size: 7}")
+	n := strconv.Itoa(loops.Count())
+	r.edit("max_clients: 0, levitate: 1", "max_clients: 100", "loops: "+n, "loops: 7", "pool: {mode: session}", "pool: {mode: transaction, size: 7}")
 	got, err := r.pcp.Reload(t.Context())
 	const restart = "; a restart is needed for: listen.loops"
-	want := "test reloaded its configuration; changed: listen.loops 0 -> 7, listen.max_clients 1 -> 100, pool.mode session -> transaction, pool.size 50 -> 7" + restart
+	want := "test reloaded its configuration; changed: listen.loops " + n + " -> 7, listen.max_clients 1 -> 100, pool.mode session -> transaction, pool.size 50 -> 7" + restart
 	// pgproxy may already have applied the other changes, because it detects a changed file within two seconds.
-	if late := "test reloaded its configuration; changed: listen.loops 0 -> 7" + restart; err != nil || got != want && got != late {
+	if late := "test reloaded its configuration; changed: listen.loops " + n + " -> 7" + restart; err != nil || got != want && got != late {
 		t.Errorf("%q, %v; want %q", got, err, want)
 	}
 	r.awaitEvent("file_mended", "")

@@ -21,6 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/loops"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -76,8 +77,8 @@ type Options struct {
 	Health   string         // health section in YAML flow style; the default is Patient
 	Sections string         // additional YAML sections, such as "hold: {timeout: 1s}\n"
 
-	// Listen is the listen section without the address. The default disables TLS and sets drain to one
-	// second.
+	// Listen is the listen section without address and loops. The default disables TLS and sets drain to
+	// one second.
 	Listen  string
 	Metrics bool // serve metrics on a separate port
 	// Operator enables the operator API on a Unix socket.
@@ -236,7 +237,7 @@ func (p *Proxy) writeConfig(t *testing.T, c *pgtest.Cluster, address, metrics st
 	var conf strings.Builder
 	fmt.Fprintf(&conf, `name: test
 data_dir: %q
-listen: {address: %q, %s}
+listen: {address: %q, loops: %d, %s}
 monitor: {user: %s, password_file: %q, database: postgres}
 health: {%s}
 balance: {%s}
@@ -244,7 +245,7 @@ metrics: {listen: %q}
 pcp: {listen: "", unix_socket: %q}
 log: {level: debug}
 %sbackends:
-`, filepath.Join(dir, "data"), address, cmp.Or(o.Listen, "tls: {mode: disable}, drain: 1s"),
+`, filepath.Join(dir, "data"), address, loops.Count(), cmp.Or(o.Listen, "tls: {mode: disable}, drain: 1s"),
 		pgtest.MonitorUser, password, cmp.Or(o.Health, Patient), o.Balance, metrics, p.Socket, o.Sections)
 	for _, s := range c.Servers {
 		if s == o.Without {

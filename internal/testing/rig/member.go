@@ -15,21 +15,26 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/build"
+	"github.com/pgproxy/pgproxy/internal/testing/loops"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
 // writeConfig writes the host's pgproxy.yaml and secret files.
 func (h *Host) writeConfig() error {
 	c := h.c
+	eventLoops := ""
+	if !c.o.Demo {
+		eventLoops = fmt.Sprint(", loops: ", loops.Count())
+	}
 	var b strings.Builder
 	fmt.Fprintf(&b, `name: %s
 data_dir: %s
-listen: {address: "*:%d", tls: {mode: disable}, drain: %s}
+listen: {address: "*:%d", tls: {mode: disable}, drain: %s%s}
 monitor: {user: %s, password_file: %s, database: postgres}
 metrics: {listen: "*:%d"}
 pcp: {listen: "127.0.0.1:9898", unix_socket: %s, %s}
 log: {level: %s}
-`, h.Name, h.MemberDir, ProxyPort, c.o.Drain, pgserver.MonitorUser, h.credentialFile(MonitorPassword), metricsPort, h.pcpSocket(), c.o.PCPKeys, c.o.LogLevel)
+`, h.Name, h.MemberDir, ProxyPort, c.o.Drain, eventLoops, pgserver.MonitorUser, h.credentialFile(MonitorPassword), metricsPort, h.pcpSocket(), c.o.PCPKeys, c.o.LogLevel)
 	if h.Site != nil && !c.o.Unlabeled {
 		fmt.Fprintf(&b, "site: %s\n", h.Site.Name)
 	}

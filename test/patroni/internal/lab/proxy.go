@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/testing/loops"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 )
 
@@ -47,12 +48,12 @@ func (l *Lab) Failover(members ...*Member) string {
 func (p *Proxy) Configure(sections ...string) error {
 	return p.lab.Write(p.Name+".yaml", fmt.Sprintf(`name: %[1]s
 data_dir: %[1]s
-listen: {address: "%[2]s"}
+listen: {address: "%[2]s", loops: %[4]d}
 monitor: {password_file: monitor.password}
 pcp: {listen: "", unix_socket: %[1]s.sock}
 log: {connections: false}
 %[3]s
-`, p.Name, p.Address(), strings.Join(sections, "\n")))
+`, p.Name, p.Address(), strings.Join(sections, "\n"), loops.Count()))
 }
 
 // StartPgproxy starts pgproxy with the file that Configure has written.
