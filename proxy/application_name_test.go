@@ -15,7 +15,7 @@ import (
 // TestApplicationsShareConnections checks that clients that differ only in application_name share a server
 // connection, and that each sees its own name there, even after RESET.
 func TestApplicationsShareConnections(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
 	clients := make(map[string]*pgx.Conn)
 	for _, name := range []string{"first", "it's the second"} {
 		config, err := pgx.ParseConfig(appDSN(l.Server, ""))

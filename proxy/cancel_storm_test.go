@@ -32,7 +32,7 @@ func TestCancelStorm(t *testing.T) {
 				continue // in session mode, pool.size limits only idle connections
 			}
 			t.Run(fmt.Sprintf("%s of %d", mode, size), func(t *testing.T) {
-				l := newLeased(t, 0, func(cfg *Config, _ *Server) {
+				l := newShared(t, func(cfg *Config, _ *Server) {
 					cfg.Pool.Mode, cfg.Pool.Size, cfg.Pool.Wait = mode, size, time.Minute
 				})
 				storm(t, l)

@@ -71,7 +71,7 @@ func TestStateBeforeTheCatalog(t *testing.T) {
 	var loads sync.Mutex // held to delay the loading of the catalog
 	var fails bool
 	var attempts uint64
-	l := newLeased(t, 0, func(cfg *Config, s *Server) {
+	l := newShared(t, func(cfg *Config, s *Server) {
 		if onePerConnection(cfg); s != nil {
 			s.cluster.Catalogs.Load = func(ctx context.Context, database string) (*lb.Catalog, bool, error) {
 				loads.Lock()

@@ -57,7 +57,7 @@ func (l *leased) refused(code string) {
 // TestReloadRules checks that changes to the HBA file take effect at the next reload, for new clients.
 func TestReloadRules(t *testing.T) {
 	path := writeFile(t, "host all all all scram-sha-256\n")
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Auth.HBAFile = path })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Auth.HBAFile = path })
 	old := l.client()
 	write := func(text string) {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -83,7 +83,7 @@ func TestReloadRules(t *testing.T) {
 
 // TestReloadBounds checks that reloaded limits apply to new clients and to waits that start after the reload.
 func TestReloadBounds(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	first := l.client()
 	l.mustReload(func(cfg *Config) { cfg.Listen.MaxClients = 1 })
 	l.refused("53300")
@@ -121,7 +121,7 @@ func TestReloadBackendTLS(t *testing.T) {
 
 // TestReloadListenTLS checks that a reload can make the listener offer and require TLS.
 func TestReloadListenTLS(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	l.client()
 	l.mustReload(func(cfg *Config) { withTLS(cfg, fake.NewAuthority(t), admission.TLSRequire) })
 	l.refused("28000")
@@ -133,7 +133,7 @@ func TestReloadListenTLS(t *testing.T) {
 
 // TestReloadBalancing checks that existing sessions are routed by the reloaded rules.
 func TestReloadBalancing(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	conn := l.client()
 	classify := func(sql string) bool {
 		for _, s := range l.all() {

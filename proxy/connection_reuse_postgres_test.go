@@ -15,7 +15,7 @@ import (
 // even while the schema changes.
 func TestNoLoginForWhatCanBeCleaned(t *testing.T) {
 	const size = 3
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
+	l := newShared(t, func(cfg *Config, _ *Server) {
 		cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, size
 		cfg.Auth.StatsUsers = []string{pgtest.AppUser}
 	})

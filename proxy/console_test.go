@@ -174,7 +174,7 @@ func TestConsoleWhenNeeded(t *testing.T) {
 // TestConsoleRolesAreLookedUpInAdvance checks that console roles are cached without a prior login, so that
 // they work during an outage.
 func TestConsoleRolesAreLookedUpInAdvance(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Auth.StatsUsers = []string{pgtest.AppUser} })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Auth.StatsUsers = []string{pgtest.AppUser} })
 	await.Until(t, "the role is known", func(context.Context) error {
 		if l.consoleRoles.get(pgtest.AppUser) == nil {
 			return errors.New("it was not looked up")

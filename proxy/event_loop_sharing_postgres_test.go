@@ -11,7 +11,7 @@ import (
 // loops, and that one server connection can serve all of them.
 func TestSessionsUseSeveralLoops(t *testing.T) {
 	t.Setenv(loops.Variable, "")
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
 	processes := map[string]int{}
 	for range 9 { // the listener and the server connection also count as the load of a loop
 		processes[value(t, l.client(), "SELECT pid FROM pg_stat_activity WHERE usename = 'app' AND state = 'active'")]++

@@ -74,7 +74,7 @@ func TestStalledLoop(t *testing.T) {
 // TestLongPipeline checks that a pipeline gets all its responses if it spans many loop iterations and exceeds
 // the limit on outstanding responses.
 func TestLongPipeline(t *testing.T) {
-	r := newLeased(t, 0, func(*Config, *Server) {})
+	r := newShared(t, func(*Config, *Server) {})
 	ctx, conn := t.Context(), r.client().PgConn()
 	// The core scans this query string for each Execute, which makes the iterations long.
 	if _, err := conn.Prepare(ctx, "s", "SET LOCAL work_mem = '1MB' -- "+strings.Repeat("É", 5000), nil); err != nil {

@@ -139,12 +139,20 @@ type leased struct {
 func newLeased(t *testing.T, standbys int, change func(*Config, *Server)) *leased {
 	t.Helper()
 	pg := pgtest.StartCluster(t, pgtest.Options{Standbys: standbys})
+	if err := pg.Primary().Exec(t.Context(), "postgres", lookupSQL); err != nil {
+		t.Fatal(err)
+	}
+	return leaseCluster(t, pg, change)
+}
+
+// leaseCluster is newLeased for a running cluster that has lookupSQL.
+func leaseCluster(t *testing.T, pg *pgtest.Cluster, change func(*Config, *Server)) *leased {
+	t.Helper()
 	var addresses []string
 	for _, s := range pg.Servers {
 		addresses = append(addresses, s.Address())
 	}
 	l := &leased{fakeLeasedCluster: newFakeLeasedCluster(testState(addresses...)), t: t, pg: pg}
-	l.exec("h1", "postgres", lookupSQL)
 	l.exec("h1", pgtest.AppDatabase, "CREATE TABLE t (n int PRIMARY KEY); ALTER TABLE t OWNER TO app")
 	if err := pg.WaitForCatchup(t.Context()); err != nil {
 		t.Fatal(err)

@@ -12,7 +12,7 @@ import (
 // TestLastValueIsOnesOwn checks that lastval never returns another session's value, even on a connection
 // where another session has used a sequence.
 func TestLastValueIsOnesOwn(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 2 })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 2 })
 	exec := func(c *pgx.Conn, sql string) {
 		t.Helper()
 		if _, err := c.PgConn().Exec(t.Context(), sql).ReadAll(); err != nil {
@@ -64,7 +64,7 @@ func TestLastValueIsOnesOwn(t *testing.T) {
 // TestLastValueIsRemembered checks that lastval is correct if a session first calls it after many writes, and
 // another session has used its connection in between.
 func TestLastValueIsRemembered(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
 	a, b := l.client(), l.client()
 	if _, err := a.Exec(t.Context(), "CREATE TABLE numbered (id serial, n int)"); err != nil {
 		t.Fatal(err)

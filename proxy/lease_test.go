@@ -18,7 +18,7 @@ import (
 // TestLeaseOfAnIdleSession checks that an idle session loses its connection when the lease ends. Its next
 // statement is queued until the lease returns, and its session state is restored.
 func TestLeaseOfAnIdleSession(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	conn := l.client()
 	ctx := t.Context()
 	if _, err := conn.Exec(ctx, "SET application_name = 'mine'"); err != nil {
@@ -59,7 +59,7 @@ func TestLeaseOfAnIdleSession(t *testing.T) {
 // TestLeaseNobodyLookedAt checks that a session does not send its next statement to the primary if the lease
 // expired unnoticed, as happens when the process is suspended.
 func TestLeaseNobodyLookedAt(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	conn := l.client()
 	l.lapse()
 	done := make(chan error)
@@ -85,7 +85,7 @@ func TestLeaseOfWhatRuns(t *testing.T) {
 		"noticed":   func(l *leased) { l.lease(0) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			l := newLeased(t, 0, nil)
+			l := newShared(t, nil)
 			conn := l.client()
 			open := l.blockStatements("h1")
 			done := make(chan error)
@@ -113,7 +113,7 @@ func TestLeaseOfWhatRuns(t *testing.T) {
 // TestLeaseOfATransaction checks that an open transaction is reported as lost when the lease ends. The
 // outcome is certain, because COMMIT was not sent.
 func TestLeaseOfATransaction(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	for name, end := range map[string]func(){"unnoticed": l.lapse, "noticed": func() { l.lease(0) }} {
 		l.lease(time.Hour)
 		conn := l.client()
@@ -138,7 +138,7 @@ func TestLeaseOfATransaction(t *testing.T) {
 
 // TestLeaseOfACopy checks that no more COPY data is forwarded after the lease has ended.
 func TestLeaseOfACopy(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	conn := l.client()
 	r, w := io.Pipe()
 	done := make(chan error)
@@ -165,7 +165,7 @@ func TestLeaseOfACopy(t *testing.T) {
 // TestLeaseOfAPipeline checks that the pipelined batches that are still in flight when the lease ends do not
 // get their results.
 func TestLeaseOfAPipeline(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	open := l.blockStatements("h1")
 	p := l.client().PgConn().StartPipeline(t.Context())
 	for _, sql := range []string{"INSERT INTO t VALUES (1)", "INSERT INTO t SELECT 2 FROM " + waits, "INSERT INTO t VALUES (3)"} {
@@ -198,7 +198,7 @@ func TestLeaseOfAPipeline(t *testing.T) {
 // TestLeaseOfALogin checks that pgproxy does not log in to the primary without a lease. A new client is
 // queued for as long as existing sessions are.
 func TestLeaseOfALogin(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	l.client() // caches the role's password verifier
 	l.lease(0)
 	l.await("h1", ofClients("true"), "0")
@@ -213,7 +213,7 @@ func TestLeaseOfALogin(t *testing.T) {
 // TestLeaseHoldTimeout checks that a statement that is queued for longer than hold.timeout fails, and that
 // its session survives.
 func TestLeaseHoldTimeout(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	conn := l.client()
 	l.lease(0)
 	l.hold(200 * time.Millisecond)

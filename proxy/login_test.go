@@ -18,7 +18,7 @@ import (
 // get a connection that was opened with one.
 func TestProvenLoginsAreNotShared(t *testing.T) {
 	for _, mode := range []pool.Mode{pool.Session, pool.Transaction} {
-		l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = mode })
+		l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode = mode })
 		if err := l.client().Close(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -85,7 +85,7 @@ func (l logLines) Write(b []byte) (int, error) { l <- string(b); return len(b), 
 // process that it used.
 func TestConnectionsAreLogged(t *testing.T) {
 	lines := make(logLines, 1000)
-	l := newLeased(t, 0, func(cfg *Config, s *Server) {
+	l := newShared(t, func(cfg *Config, s *Server) {
 		cfg.LogConnections = true
 		if s != nil {
 			s.logins = newLoginLog(slog.New(slog.NewTextHandler(lines, nil)), func() bool { return true })
@@ -126,7 +126,7 @@ func TestConnectionsAreLogged(t *testing.T) {
 // if clients share connections.
 func TestApplicationNameHasTheHost(t *testing.T) {
 	for _, mode := range []pool.Mode{pool.Session, pool.Transaction} {
-		l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.AddHost, cfg.Pool.Mode = true, mode })
+		l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.AddHost, cfg.Pool.Mode = true, mode })
 		for name, want := range map[string]string{
 			"":                       "127.0.0.1",
 			"billing":                "billing - 127.0.0.1",

@@ -149,7 +149,7 @@ func TestPostgresLoginTellsTheRunOfTheServer(t *testing.T) {
 // TestWaitingTakesNoGoroutine checks that sessions wait in the pool's queue without a goroutine each, and are
 // served in order of arrival.
 func TestWaitingTakesNoGoroutine(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
+	l := newShared(t, func(cfg *Config, _ *Server) {
 		cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1
 	})
 	const waiters = 50
@@ -194,7 +194,7 @@ func (l *leased) awaitWaiting(n int) {
 // TestWaitOfASessionEnds checks that a session in the pool's queue gets an error after pool.wait, and remains
 // usable.
 func TestWaitOfASessionEnds(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
+	l := newShared(t, func(cfg *Config, _ *Server) {
 		cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1
 	})
 	holder, other := l.client(), l.client()

@@ -11,7 +11,7 @@ import (
 // TestChangedResultInATransaction checks that a prepared statement whose result type has changed fails inside
 // a transaction and aborts it, even on a connection where it was never prepared.
 func TestChangedResultInATransaction(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 2 })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 2 })
 	exec := func(c *pgx.Conn, sql string) error {
 		_, err := c.PgConn().Exec(t.Context(), sql).ReadAll()
 		return err

@@ -17,7 +17,7 @@ import (
 // TestDrainAddrs checks that draining an address lets running transactions finish and holds new ones. The
 // sessions continue if the address stays, and get an error if it is removed.
 func TestDrainAddrs(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	ctx := t.Context()
 	local := []netip.Addr{netip.MustParseAddr("127.0.0.1")}
 	running, idle := l.client(), l.client()
@@ -97,7 +97,7 @@ func TestDrainAddrs(t *testing.T) {
 // TestLeaveInMidStatement checks that a client whose address is removed during a write is told that the
 // outcome is unknown, instead of getting an error that invites a retry.
 func TestLeaveInMidStatement(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	write := execLater(t, l.client(), "INSERT INTO t SELECT 1 FROM pg_sleep(3600)")
 	l.await("h1", ofClients("wait_event = 'PgSleep'"), "1")
 	l.Leave(netip.MustParseAddr("127.0.0.1"))
@@ -106,7 +106,7 @@ func TestLeaveInMidStatement(t *testing.T) {
 
 // TestDrainOfAnotherAddress checks that a drain does not affect clients on other addresses.
 func TestDrainOfAnotherAddress(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	conn := l.client()
 	other := netip.MustParseAddr("10.0.0.1")
 	l.DrainAddrs(t.Context(), []netip.Addr{other})

@@ -13,7 +13,7 @@ import (
 // TestFinishTransactionsServesMeanwhile checks that old and new clients are served while a long transaction is
 // open, and that a transaction that begins during the wait may finish too.
 func TestFinishTransactionsServesMeanwhile(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	first, second := l.client(), l.client()
 	value(t, second, "1")
 	if _, err := first.Exec(t.Context(), "BEGIN; SELECT pg_sleep(0.15)"); err != nil {
@@ -48,7 +48,7 @@ func TestFinishTransactionsServesMeanwhile(t *testing.T) {
 
 // TestFinishOverlappingTransactions checks that the wait ends although some long transaction is always running.
 func TestFinishOverlappingTransactions(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	var clients sync.WaitGroup
 	var stop atomic.Bool
 	for _, seconds := range []string{"0.23", "0.31", "0.37"} {
@@ -73,7 +73,7 @@ func TestFinishOverlappingTransactions(t *testing.T) {
 
 // TestFinishTransactionsLimit checks that a transaction that outlasts the limit is counted and then ended.
 func TestFinishTransactionsLimit(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	write := execLater(t, l.client(), "INSERT INTO t SELECT 1 FROM pg_sleep(3600)")
 	l.await("h1", ofClients("wait_event = 'PgSleep'"), "1")
 	if n := l.FinishTransactions(t.Context(), Finish{Limit: 100 * time.Millisecond, Hold: time.Hour}); n != 1 {

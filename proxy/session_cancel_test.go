@@ -12,7 +12,7 @@ import (
 
 // TestCancelOfWhatWaits cancels statements that have not reached a server yet.
 func TestCancelOfWhatWaits(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
+	l := newShared(t, func(cfg *Config, _ *Server) {
 		cfg.Pool.Mode, cfg.Pool.Size, cfg.Pool.Wait, cfg.Hold.Timeout = pool.Transaction, 1, time.Hour, time.Hour
 	})
 	conn, other := l.client(), l.client()
@@ -57,7 +57,7 @@ func TestCancelOfWhatWaits(t *testing.T) {
 // TestCancelOfWhatIsQueuedBesideThePrimary cancels a statement of a pinned session that is queued because the
 // primary accepts no new work.
 func TestCancelOfWhatIsQueuedBesideThePrimary(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Hold.Timeout = time.Hour })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Hold.Timeout = time.Hour })
 	conn := l.client()
 	if _, err := conn.Exec(t.Context(), "CREATE TEMPORARY TABLE mine (n int)"); err != nil {
 		t.Fatal(err)

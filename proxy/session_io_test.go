@@ -74,7 +74,7 @@ func TestAnswerInPiecesKeepsItsConnection(t *testing.T) {
 // generates all its responses. If the client keeps sending without reading, pgproxy must stop reading until
 // it does.
 func TestAnswersOfOurOwnAreBounded(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	client := l.client()
 	if _, err := client.PgConn().Exec(t.Context(), "BEGIN; INSERT INTO t VALUES (1)").ReadAll(); err != nil {
 		t.Fatal(err)
@@ -130,7 +130,7 @@ func TestAnswersOfOurOwnAreBounded(t *testing.T) {
 // TestServerOfASlowClientWaits checks that pgproxy stops reading from the server while the client does not
 // read, and that all data arrives when the client resumes.
 func TestServerOfASlowClientWaits(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	conn := hijack(t, l.client())
 	send(t, conn, pgwire.AppendQuery(nil, "SELECT repeat('x', 10000) FROM generate_series(1, 5000)"))
 	cs := firstSession(t, l.Upstream)

@@ -166,7 +166,7 @@ func TestListenHoldsFromItsCommit(t *testing.T) {
 // TestNotifyBeforeListen checks that a client has its own notification when its COMMIT returns, even if it sent the
 // notification before its first LISTEN.
 func TestNotifyBeforeListen(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
 	for range 20 {
 		c := newListeningClient(t, l.Server)
 		c.run(t, "BEGIN", "SELECT pg_notify('job', 'new')", "LISTEN job", "COMMIT")
@@ -324,7 +324,7 @@ func TestListenersKeepListening(t *testing.T) {
 // TestUnlistenKeepsEarlierNotifications checks that a client receives the notifications that were committed before
 // its UNLISTEN, and none from the transaction that runs it.
 func TestUnlistenKeepsEarlierNotifications(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
 	listener, sender := newListeningClient(t, l.Server), newListeningClient(t, l.Server)
 	listener.run(t, "LISTEN other")
 	for _, unlisten := range slices.Repeat([]string{"UNLISTEN jobs", "UNLISTEN unused; UNLISTEN jobs"}, 50) {

@@ -18,7 +18,7 @@ import (
 // TestPinned checks that an operator can see why a session is pinned, and that the suggested statement unpins
 // it.
 func TestPinned(t *testing.T) {
-	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
 	conn := l.client()
 	seen := make(map[string]bool)
 	awaitPins := func(want string) {

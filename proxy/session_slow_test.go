@@ -27,7 +27,7 @@ type slowLine struct {
 func TestSlowStatementsAreLogged(t *testing.T) {
 	const slow = 100 * time.Millisecond
 	lines := make(logLines, 1000)
-	l := newLeased(t, 0, func(cfg *Config, s *Server) {
+	l := newShared(t, func(cfg *Config, s *Server) {
 		cfg.LogSlow, cfg.Pool.Mode, cfg.Pool.Size, cfg.Pool.Wait = slow, pool.Transaction, 1, 2*slow
 		if s != nil {
 			s.logins = newLoginLog(slog.New(slog.NewJSONHandler(lines, nil)), func() bool { return false })

@@ -96,7 +96,7 @@ func testDrainAwaitsSessionState(t *testing.T, mode pool.Mode) {
 // TestBarrierAfterLeaseCheck begins the barrier immediately after a session has checked the lease. The barrier ends the
 // drain, but the queued statement must not be sent to the old primary and then be reported with an unknown outcome.
 func TestBarrierAfterLeaseCheck(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	conn := l.client()
 	if err := l.end(l.run(conn, "CREATE TEMPORARY TABLE keeps_the_connection ()")); err != nil {
 		t.Fatal(err)

@@ -186,7 +186,7 @@ func TestDrain(t *testing.T) {
 
 // TestDrainIsGivenUp checks that queued statements run on the same primary if the switchover is abandoned.
 func TestDrainIsGivenUp(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	ctx := t.Context()
 	plain, bound := l.client(), l.client()
 	if _, err := bound.Exec(ctx, "CREATE TEMP TABLE x (n int)"); err != nil {

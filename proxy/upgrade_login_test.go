@@ -12,7 +12,7 @@ import (
 // TestAccessAwaitsUpgradedPrimary checks that the lookup of a role's privileges, which the built-in HBA rules need,
 // outlasts the moment in which the primary of an upgrade is not usable yet. Without an upgrade, it fails at once.
 func TestAccessAwaitsUpgradedPrimary(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	firstLookupFails := func() *auth.Access {
 		lookups := 0
 		l.cluster.Accounts = func(ctx context.Context, name auth.AccountName) *auth.Access {

@@ -209,7 +209,7 @@ func TestLoginDuringAPauseBeginsOnAStandby(t *testing.T) {
 // TestPauseIsBounded checks that a queued statement fails after hold.timeout, even in a session that is
 // pinned by a temporary table. Both sessions remain usable.
 func TestPauseIsBounded(t *testing.T) {
-	l := newLeased(t, 0, nil)
+	l := newShared(t, nil)
 	ctx := t.Context()
 	plain, bound := l.client(), l.client()
 	if _, err := bound.Exec(ctx, "CREATE TEMP TABLE x (n int)"); err != nil {
