@@ -4,10 +4,13 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"go/token"
 	"log"
+	"os"
 	"slices"
+	"strings"
 
 	"github.com/nishanths/exhaustive/passes/enumerated"
 	"github.com/nishanths/exhaustive/passes/exhaustive"
@@ -47,7 +50,39 @@ func main() {
 			checks = append(checks, c.Analyzer)
 		}
 	}
+	if isDependency(os.Args[len(os.Args)-1]) {
+		checks = factSources(checks)
+	}
 	unitchecker.Main(checks...)
+}
+
+// isDependency reports whether arg is the file of a package for which go vet wants facts but no findings.
+func isDependency(arg string) bool {
+	if !strings.HasSuffix(arg, ".cfg") {
+		return false
+	}
+	var cfg unitchecker.Config
+	data, err := os.ReadFile(arg)
+	if err == nil {
+		err = json.Unmarshal(data, &cfg)
+	}
+	if err != nil {
+		log.Fatal(err)
+	}
+	return cfg.VetxOnly
+}
+
+// factSources returns the analyzers among checks and their requirements that produce facts. In a dependency,
+// unitchecker would also run every check that only uses facts, and then discard its findings.
+func factSources(checks []*analysis.Analyzer) (sources []*analysis.Analyzer) {
+	for _, check := range checks {
+		for _, a := range append(factSources(check.Requires), check) {
+			if len(a.FactTypes) > 0 && !slices.Contains(sources, a) {
+				sources = append(sources, a)
+			}
+		}
+	}
+	return sources
 }
 
 // unusedCode reports the findings of unused.Analyzer. That analyzer only collects them, and normally the
