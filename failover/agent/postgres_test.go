@@ -107,6 +107,9 @@ func (w *world) newHost(s *pgtest.Server) *host {
 	h.cfg.Replication.Options = "keepalives_idle=30 gssencmode=disable" // libpq options that are not server settings
 	w.t.Cleanup(func() {
 		h.stop()
+		if h.agent != nil { // a write that outlives the agent would keep the directory from being removed
+			defer await.True(w.t, "the disk probe has ended", func() bool { return h.agent.disk.writeHangs() == 0 })
+		}
 		// A server that the agent has started is not a child of the test, so it has to be killed explicitly.
 		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
