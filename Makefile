@@ -7,11 +7,13 @@ endif
 FUZZTIME ?= 10m
 TOOLS    := $(CURDIR)/bin/tools
 
-# Builds, lint and tests use the same flags so that they share the build cache. With -trimpath, other clones on
-# this machine share it too.
-COMPILE = CGO_ENABLED=0 GOFLAGS='$(filter-out -trimpath,$(shell go env GOFLAGS)) -trimpath'
+# Builds, tools, lint and tests use the same flags so that they share the build cache. With -trimpath, other clones on
+# this machine share it too. The other two flags save about 30 % of the compiler's time: it writes no debug information,
+# which the linker would discard, and it collects garbage only near 1 GiB.
+COMPILE = CGO_ENABLED=0 GOFLAGS='$(filter-out -trimpath,$(shell go env GOFLAGS)) -trimpath -gcflags=all=-dwarf=false "-toolexec=env GOGC=off GOMEMLIMIT=1GiB"'
 
 GOBUILD = $(COMPILE) go build -ldflags "-s -w -X main.version=$(VERSION)"
+INSTALL = install -ldflags "-s -w"
 
 # -count=1: cached results would ignore a change to the binary that the tests start. -vet=off: make lint runs vet.
 # -p 3: many tests spend their time waiting.
@@ -20,6 +22,10 @@ TESTENV = $(COMPILE) PGPROXY_TEST_BINARY=$(CURDIR)/bin/pgproxy
 GOTEST  = $(TESTENV) go run ./test/secondtry $(FLAGS)
 # SHORT leaves out the long tests and fixes the seed of generated inputs.
 SHORT   = RAPID_SEED=1 $(GOTEST) -short
+# MEMORY keeps the servers' files in memory. The parts of test-all use a disk.
+MEMORY  = TMPDIR="$$(scripts/temporary-directory.sh)"
+# LESS_GC saves CPU time in tests that do not measure memory.
+LESS_GC = GOGC=400
 # The race detector needs cgo, which releases do not use. By default it sleeps for a second at each exit. The tests
 # build their own pgproxy, which has the detector too.
 RACE    = $(COMPILE) CGO_ENABLED=1 PGPROXY_TEST_BINARY= GORACE=atexit_sleep_ms=0 go run ./test/secondtry -vet=off -race -count=1 -p 2 -timeout 40m
@@ -29,16 +35,26 @@ NO_RACE = -e /internal/testing/ -e /test/failover/ -e /test/document$$ -e /test/
 # TRIED lists the tests that missed a time limit and passed when they were repeated.
 TRIED   = if [ -s bin/second-try ]; then echo "these tests passed only at the second try and should be fixed:"; cat bin/second-try; fi
 
-# The tests of SERVERS start many PostgreSQL servers. UNITS are all other packages.
-SERVERS = $$(go list ./proxy ./proxy/session ./test/... | grep -v $(ALONE:.%=-e %$$))
-UNITS   = $$(go list ./... | grep -v -e /proxy$$ -e /proxy/session$$ -e /test/)
-# These packages run with nothing else in parallel. The distribution of reads depends on how fast standbys replay
-# WAL, and a member that gets no CPU time looks dead.
-ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/patroni ./test/migration
-# These are the packages of SERVERS that make test leaves to make test-ci, to stay within ten minutes.
-SETUPS  = ./test/balancer ./test/cloud ./test/clusters
+# UNITS are all packages except ./proxy, ./proxy/session and those below test/.
+UNITS    = $$(go list ./... | grep -v -e /proxy$$ -e /proxy/session$$ -e /test/)
+# SESSIONS are the packages that test client sessions and can run in parallel.
+SESSIONS = $(addprefix ./,proxy test/robustness test/transparency test/differential test/drivers test/routes)
 
-.PHONY: all help build package release demo check test test-units test-servers lint-aside test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps patroni-deps hooks-deps soak lint bench chaos stress docs fuzz clean
+# make test leaves the next three lists to make test-ci, to stay within ten minutes with a cold cache.
+# The packages of ALONE run with nothing else in parallel. The distribution of reads depends on how fast standbys replay
+# WAL, and a member that gets no CPU time looks dead.
+ALONE     = $(addprefix ./test/,routing failover clients patroni)
+# SERVERS start many PostgreSQL servers, or test the rigs that do.
+SERVERS   = ./failover/agent $(addprefix ./test/,robustness differential storage routes balancer cloud clusters \
+	failover/scenario failover/internal/... secondtry stress) ./internal/testing/...
+# COMPUTING need much CPU time, but no server and no clock.
+COMPUTING = ./test/simulation ./test/work
+# ELSEWHERE adds the packages that have a target or a part of their own.
+ELSEWHERE = $(ALONE) $(SERVERS) $(COMPUTING) $(addprefix ./test/,packages migration)
+# make test also leaves these tests of ./proxy/session to make test-ci.
+SESSION_SIMULATIONS = ^TestFeeds$$|^Test(Pooled|Unopened|UntilWrite)Simulation$$
+
+.PHONY: all help build package release demo check test test-short lint-aside test-loops test-release release-parts ci-downloads ci-computing test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps patroni-deps hooks-deps soak lint bench chaos stress docs fuzz clean
 
 all: build
 
@@ -53,19 +69,19 @@ package: build $(TOOLS)/nfpm ## build the deb and rpm packages for this machine 
 	scripts/package.sh $(VERSION) $$(go env GOHOSTARCH) bin dist
 	@scripts/warn-old-go.sh "$$(go env GOVERSION)"
 
-# Run make test-all first. Without internet access, set VULNDB=file:///... (see CONTRIBUTING.md).
+# Run make test-release first. Without internet access, set VULNDB=file:///... (see CONTRIBUTING.md).
 release: $(TOOLS)/.release $(TOOLS)/nfpm ## build packages, archives and container images for amd64 and arm64 in dist/
 	@scripts/install-deps.sh release
 	scripts/release.sh $(VERSION) dist
 
 $(TOOLS)/.release: tools/release/go.mod tools/release/go.sum
-	GOBIN=$(TOOLS) go -C tools/release install tool
+	$(COMPILE) GOBIN=$(TOOLS) go -C tools/release $(INSTALL) tool
 	@touch $@
 
 # nfpm builds the packages. It has its own module, because the release tools need other versions of the same
 # dependencies and the package tests need only nfpm.
 $(TOOLS)/nfpm: tools/package/go.mod tools/package/go.sum
-	GOBIN=$(TOOLS) go -C tools/package install tool
+	$(COMPILE) GOBIN=$(TOOLS) go -C tools/package $(INSTALL) tool
 	@touch $@
 
 # The demo needs root for its network namespaces. make demo DEMO_EXEC='psql -c "show pool_nodes"' runs one command
@@ -81,22 +97,17 @@ PLAIN = watchdog proxy/session proxy/pool proxy/internal/... configs/... failove
 check: lint ## run lint and the tests that need neither root nor an installation
 	$(SHORT) $(addprefix ./,$(PLAIN))
 
-# A missing server or driver is installed, or the run fails. The slowest packages start first, so that they do not
-# run alone at the end.
+# A missing server or driver is installed, or the run fails.
 test: ## run lint and the tests that every commit must pass
 	@rm -f bin/second-try
-	scripts/install-deps.sh test
-	$(MAKE) build
-	$(MAKE) -j2 lint-aside test-servers
-	$(SHORT) ./test/routing
-	$(COMPILE) scripts/fuzz.sh 1x internal/pgwire # every fuzz target runs its seed inputs as a test
+	$(MAKE) -j2 deps-test build
+	$(MAKE) -j2 lint-aside test-short
 	@$(TRIED)
 
-test-servers: test-units
-	$(SHORT) $(addprefix ./,proxy test/robustness test/transparency test/differential test/drivers) $$(printf '%s\n' $(SERVERS) | grep -v $(SETUPS:.%=-e %$$))
-
-test-units:
-	$(SHORT) $(addprefix ./,failover/agent health watchdog cmd/pgproxy-demo pcp) $(UNITS)
+# The slowest packages start first, so that they do not run alone at the end.
+test-short:
+	$(MEMORY) $(LESS_GC) $(SHORT) -skip '$(SESSION_SIMULATIONS)' \
+		$(addprefix ./,proxy test/transparency watchdog test/drivers test/operations health) $$(go list ./... | grep -vxF "$$(go list $(ELSEWHERE))")
 
 # It takes two minutes to compile.
 test-parser: ## compare the classifier with PostgreSQL's own parser
@@ -106,8 +117,15 @@ $(TOOLS)/epoll: $(wildcard test/epoll/*.go internal/testing/noring/*.go)
 	$(GOBUILD) -o $(TOOLS)/ ./test/epoll
 
 test-epoll: build $(TOOLS)/epoll ## run the client tests with io_uring forbidden, as in a container
-	$(SHORT) -exec $(TOOLS)/epoll $(addprefix ./,proxy test/robustness test/transparency test/differential test/drivers)
+	$(SHORT) -exec $(TOOLS)/epoll $(SESSIONS)
 	$(SHORT) -exec $(TOOLS)/epoll -p 1 ./test/routing ./test/clients
+
+# LOOP_TESTS are the tests of ./proxy in which sessions share connections, or wake or end each other.
+LOOP_TESTS = ./proxy -run '^Test(SessionsUseSeveralLoops|SessionsWithTLS|CancelStorm|CancelOfWhatWaits|CutBytes|ListenersShareAConnection|LeaseOfAPipeline|WaitingTakesNoGoroutine|Drain|Pause)$$'
+test-loops: $(TOOLS)/epoll ## run a few session tests with the race detector on both drivers, and with one event loop
+	$(MEMORY) $(RACE) -short $(LOOP_TESTS)
+	$(MEMORY) $(RACE) -short -exec $(TOOLS)/epoll $(LOOP_TESTS)
+	$(MEMORY) PGPROXY_TEST_LOOPS=1 $(SHORT) $(LOOP_TESTS)
 
 test-tuned: build ## run the client tests with until_write, and with pool.prepare replacing constants at first sight
 	PGPROXY_TEST_TUNED=1 $(GOTEST) $(addprefix ./test/,transparency drivers differential)
@@ -129,6 +147,12 @@ test-all: ## run the tests outside continuous integration (several hours), or on
 parts: ## list the parts of test-all
 	@printf '%s\n' $(PARTS)
 
+test-release: ## run the parts of test-all that every release must pass
+	$(MAKE) test-all PART='$(RELEASE_PARTS)'
+
+release-parts: ## list the parts of test-release
+	@printf '%s\n' $(RELEASE_PARTS)
+
 include test/parts.mk
 
 # VERSIONS='/opt/pg17/bin /opt/pg18/bin' overrides the list. It needs root.
@@ -136,11 +160,14 @@ include test/parts.mk
 # The distribution's pgBackRest does not know the newest PostgreSQL, so only the part "agent" runs TestRebuildCommand*.
 VERSIONS ?= $(patsubst %/initdb,%,$(wildcard /usr/lib/postgresql/*/bin/initdb /usr/pgsql-*/bin/initdb $(CURDIR)/bin/postgresql-*/bin/initdb))
 test-versions: build ## run the failover tests on each PostgreSQL version on this machine
+	$(MAKE) $(if $(QUICK),-j2,-j1) $(VERSIONS:%=%/agent-tests)
 	@for dir in $(VERSIONS); do \
-		$$dir/postgres --version && PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -skip ^TestRebuildCommand ./failover/agent ./failover/agent/internal/synchronous && \
-			PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -run TestThreeHosts ./test/failover && \
+		$$dir/postgres --version && PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -run TestThreeHosts ./test/failover && \
 			PGPROXY_POSTGRES=$$dir $(GOTEST) -run TestTransactionTimeout ./test/routing || exit 1; \
 	done
+
+%/agent-tests:
+	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) -skip ^TestRebuildCommand ./failover/agent ./failover/agent/internal/synchronous
 
 # The oldest and newest supported PostgreSQL versions. make test uses the installed one.
 OTHERS = 13 18
@@ -148,18 +175,24 @@ OTHER_VERSIONS = $(OTHERS:%=$(CURDIR)/bin/postgresql-%/bin)
 other-versions:
 	for version in $(OTHERS); do scripts/postgres-version.sh $$version bin/postgresql-$$version || exit 1; done
 
+# The downloads leave CPU time unused, so work that does not depend on timing runs next to them.
+ci-downloads:
+	$(MAKE) -j1 deps-test deps-failover deps-patroni packages-deps other-versions
+
+ci-computing:
+	$(LESS_GC) $(SHORT) $(COMPUTING) ./proxy/session
+	$(COMPILE) CGO_ENABLED=1 go build -race ./proxy
+
 test-ci: build $(TOOLS)/epoll ## run what continuous integration adds to make test
-	@scripts/install-deps.sh test
-	@scripts/install-deps.sh failover
-	@scripts/install-deps.sh patroni
-	$(SHORT) -p 1 ./test/failover ./test/clients ./test/patroni
-	$(SHORT) $(SETUPS)
-	$(SHORT) -exec $(TOOLS)/epoll ./test/transparency ./test/drivers
+	$(MAKE) -j2 ci-downloads ci-computing
+	$(SHORT) -p 1 $(ALONE)
+	$(MEMORY) $(SHORT) $(SERVERS)
+	$(MEMORY) $(SHORT) -exec $(TOOLS)/epoll ./test/transparency ./test/drivers
 	RAPID_SEED=1 $(RACE) -short ./proxy/pool ./proxy/backend ./proxy/netpoll ./proxy/internal/... ./internal/hook ./internal/patroni ./internal/outcome
+	$(MAKE) test-loops
 	$(GOTEST) -run TestManagedFailover ./test/clusters
 	$(GOTEST) -run 'TestRealTakeover$$' ./test/storage
 	$(MAKE) test-packages
-	$(MAKE) other-versions
 	$(MAKE) test-versions QUICK=-short VERSIONS='$(OTHER_VERSIONS)'
 	$(MAKE) chaos CHAOS='-for 1m -seed 1 -clocks=false'
 	$(MAKE) chaos CHAOS='-seed 1 -installation fence/own-files -faults host-lost@primary'
@@ -203,15 +236,15 @@ soak: build ## run 200 clients for ten minutes while passwords, tables and roles
 	cd test/acceptance && $(TESTENV) go test $(FLAGS) -timeout 2h -v ./soak $(SOAK)
 
 lint: $(TOOLS)/.installed ## run gofumpt, gofmt, go vet, staticcheck and apidiff
-	@unformatted=$$($(TOOLS)/gofumpt -l .); if [ -n "$$unformatted" ]; then echo "not formatted by gofumpt:"; echo "$$unformatted"; exit 1; fi
+	@unformatted=$$($(LESS_GC) $(TOOLS)/gofumpt -l .); if [ -n "$$unformatted" ]; then echo "not formatted by gofumpt:"; echo "$$unformatted"; exit 1; fi
 	@# gofumpt has its own copy of Go's printer, which aligns some tables differently, and it skips testdata.
-	@unformatted=$$("$$(go env GOROOT)/bin/gofmt" -l .) || exit 1; if [ -n "$$unformatted" ]; then echo "not formatted by gofmt (where gofumpt disagrees, split the table with an empty line):"; echo "$$unformatted"; exit 1; fi
+	@unformatted=$$($(LESS_GC) "$$(go env GOROOT)/bin/gofmt" -l .) || exit 1; if [ -n "$$unformatted" ]; then echo "not formatted by gofmt (where gofumpt disagrees, split the table with an empty line):"; echo "$$unformatted"; exit 1; fi
 	$(COMPILE) go vet -vettool=$(TOOLS)/vet ./...
 	$(COMPILE) $(TOOLS)/apicheck tools/apicheck/*.gz
 
 $(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go $(wildcard tools/apicheck/*.go)
-	GOBIN=$(TOOLS) go -C tools install tool ./vet ./apicheck
-	go -C tools test -vet=off ./apicheck
+	$(COMPILE) GOBIN=$(TOOLS) go -C tools $(INSTALL) tool ./vet ./apicheck
+	$(COMPILE) go -C tools test -vet=off ./apicheck
 	@touch $@
 
 # OF selects the benchmark, and BENCH passes flags to it (BENCH=-h lists them). docs/dev/benchmarking.md has examples.
@@ -227,6 +260,7 @@ bench.clients  = scripts/install-deps.sh clients && go run ./test/clients/measur
 bench.patroni  = scripts/install-deps.sh patroni && go run ./test/patroni/measure -bin bin
 bench.targets  = scripts/install-deps.sh failover && $(TESTENV) PGPROXY_TEST_TIMED=1 go test $(FLAGS) -p 1 -v \
 	./test/failover ./test/clusters -run '^TestRestartEndsNoTransaction$$|^TestFiftyIdleClusters$$'
+bench: export PGPROXY_TEST_LOOPS = 0
 bench: build ## run a benchmark: OF=proxy (the default), OF=failover, OF=clients, OF=patroni or OF=targets
 	$(or $(bench.$(OF)),$(error OF must be proxy, failover, clients, patroni or targets)) $(BENCH)
 

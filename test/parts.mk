@@ -7,6 +7,9 @@
 PARTS := $(shell sed -n 's/^part-\([a-z-]*\):.*/\1/p' test/parts.mk)
 .PHONY: $(PARTS:%=part-%)
 
+# RELEASE_PARTS may take three hours in total. CONTRIBUTING.md says when to run each of the others.
+RELEASE_PARTS = units agent proxy sessions robustness epoll-races simulation setups failover member-races two-hosts upgrades packages
+
 # NAMED are the packages below test/ that have parts of their own.
 NAMED     = transparency differential drivers robustness simulation failover clients patroni migration packages storage \
 	applications extensions helm conversion
@@ -31,6 +34,10 @@ part-sessions: deps-test
 part-robustness: deps-test
 	$(RACE) ./test/robustness
 
+part-epoll-races: deps-test $(TOOLS)/epoll
+	$(RACE) -short -exec $(TOOLS)/epoll $(SESSIONS)
+	$(RACE) -short -exec $(TOOLS)/epoll ./test/routing
+
 part-variants: deps-test test-epoll test-tuned
 
 part-random: build deps-test
@@ -38,7 +45,7 @@ part-random: build deps-test
 
 # Each schedule has one goroutine, and the simulation runs fewer schedules under the race detector.
 part-simulation:
-	$(GOTEST) ./test/simulation
+	$(LESS_GC) $(GOTEST) ./test/simulation
 
 # A build with the race detector leaves out the tests that measure memory.
 part-setups: build deps-test deps-failover
