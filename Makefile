@@ -45,7 +45,7 @@ SESSIONS = $(addprefix ./,proxy test/robustness test/transparency test/different
 # WAL, and a member that gets no CPU time looks dead.
 ALONE     = $(addprefix ./test/,routing failover clients patroni)
 # SERVERS start many PostgreSQL servers, or test the rigs that do.
-SERVERS   = ./failover/agent $(addprefix ./test/,robustness differential storage routes balancer cloud clusters \
+SERVERS   = ./failover/agent $(addprefix ./test/,robustness differential drivers storage routes balancer cloud clusters \
 	failover/scenario failover/internal/... secondtry stress) ./internal/testing/...
 # COMPUTING need much CPU time, but no server and no clock.
 COMPUTING = ./test/simulation ./test/work
@@ -93,7 +93,7 @@ demo: build ## run three hosts with PostgreSQL and pgproxy on this machine
 
 # The tests of PLAIN need no server, no namespace and no program other than Go.
 PLAIN = watchdog proxy/session proxy/pool proxy/internal/... configs/... failover failover/internal/plan watchdog/lease \
-	$(addprefix internal/,archtest cluster/... hook identity invite outcome patroni pgwire public takeover)
+	$(addprefix internal/,archtest cluster/... hook identity invite outcome patroni pgwire public takeover timing)
 check: lint ## run lint and the tests that need neither root nor an installation
 	$(SHORT) $(addprefix ./,$(PLAIN))
 
@@ -107,7 +107,7 @@ test: ## run lint and the tests that every commit must pass
 # The slowest packages start first, so that they do not run alone at the end.
 test-short:
 	$(MEMORY) $(LESS_GC) $(SHORT) -skip '$(SESSION_SIMULATIONS)' \
-		$(addprefix ./,proxy test/transparency watchdog test/drivers test/operations health) $$(go list ./... | grep -vxF "$$(go list $(ELSEWHERE))")
+		$(addprefix ./,proxy test/transparency watchdog test/operations health) $$(go list ./... | grep -vxF "$$(go list $(ELSEWHERE))")
 
 # It takes two minutes to compile.
 test-parser: ## compare the classifier with PostgreSQL's own parser
