@@ -7,8 +7,8 @@
 PARTS := $(shell sed -n 's/^part-\([a-z-]*\):.*/\1/p' test/parts.mk)
 .PHONY: $(PARTS:%=part-%)
 
-# RELEASE_PARTS may take three hours in total. CONTRIBUTING.md says when to run each of the others.
-RELEASE_PARTS = units agent proxy sessions robustness epoll-races simulation setups failover member-races two-hosts upgrades packages
+# RELEASE_PARTS and .ci/run may take three hours together. CONTRIBUTING.md says when to run each of the others.
+RELEASE_PARTS = units agent proxy sessions robustness simulation failover member-races two-hosts upgrades packages
 
 # NAMED are the packages below test/ that have parts of their own.
 NAMED     = transparency differential drivers robustness simulation failover clients patroni migration packages storage \
