@@ -101,7 +101,7 @@ func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local)
 }
 
 // withoutMember reports whether the member on a standby's host does not report. The member of a synchronous standby
-// has some time to return.
+// has Timers.SynchronousMemberGone to return.
 func (p *pass) withoutMember(b *cluster.Backend) bool {
 	return p.agentReport(b) == nil && (p.state.Guarantee.By(b.Name) == nil || p.in.Now.Sub(p.lastReport(b.Agent)) >= p.in.timers().SynchronousMemberGone())
 }

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// writeTimeout is how long a change of the membership or a test of the disk may wait for the Raft log.
+	// writeTimeout limits the wait for Raft to accept a change of the membership, and a test write to data_dir.
 	writeTimeout = 2 * time.Second
 	// writeGrace is the part of Timers.LeaderWrite that is reserved for a second attempt at the leader's test write
 	// to the Raft log, in case the first attempt timed out only because the process was paused.

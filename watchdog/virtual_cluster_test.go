@@ -106,7 +106,8 @@ func (c *virtualCluster) leadingHost() *virtualHost {
 	return c.hosts[slices.IndexFunc(c.hosts, func(h *virtualHost) bool { return h.member == leader })]
 }
 
-// closeIdleConnections has the effect of a quiet minute, after which a member must connect anew to a new leader.
+// closeIdleConnections closes the followers' idle connections, as their idle timeout would. Each follower must then
+// open a new connection to the next leader.
 func (c *virtualCluster) closeIdleConnections() {
 	for _, m := range c.followers(c.leader()) {
 		m.caller.close()
