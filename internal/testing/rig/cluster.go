@@ -83,6 +83,7 @@ type Options struct {
 	Networks   bool // adds networks for heartbeats and replication to the hosts with a server
 	Archive    bool // makes all servers archive their WAL to ArchiveDir
 	ConfigFile bool // sets agent.config_file, as init and join do
+	TLS        bool // offers TLS to clients, with a self-signed certificate
 	Fence      bool // gives each host a fence device, and lists the devices in watchdog.fence
 
 	// Sites puts each host on the network of a site, and the client host on one more. It excludes Root, Gateway,
@@ -198,6 +199,11 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 	}
 	if c.o.InitRules {
 		if err := c.bin.WriteFile(c.clientRulesFile(), c.clientRules()); err != nil {
+			return err
+		}
+	}
+	if c.o.TLS {
+		if err := c.writeCertificate(); err != nil {
 			return err
 		}
 	}

@@ -29,12 +29,12 @@ func (h *Host) writeConfig() error {
 	var b strings.Builder
 	fmt.Fprintf(&b, `name: %s
 data_dir: %s
-listen: {address: "*:%d", tls: {mode: disable}, drain: %s%s}
+listen: {address: "*:%d", tls: %s, drain: %s%s}
 monitor: {user: %s, password_file: %s, database: postgres}
 metrics: {listen: "*:%d"}
 pcp: {listen: "127.0.0.1:9898", unix_socket: %s, %s}
 log: {level: %s}
-`, h.Name, h.MemberDir, ProxyPort, c.o.Drain, eventLoops, pgserver.MonitorUser, h.credentialFile(MonitorPassword), metricsPort, h.pcpSocket(), c.o.PCPKeys, c.o.LogLevel)
+`, h.Name, h.MemberDir, ProxyPort, c.listenTLS(), c.o.Drain, eventLoops, pgserver.MonitorUser, h.credentialFile(MonitorPassword), metricsPort, h.pcpSocket(), c.o.PCPKeys, c.o.LogLevel)
 	if h.Site != nil && !c.o.Unlabeled {
 		fmt.Fprintf(&b, "site: %s\n", h.Site.Name)
 	}

@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
@@ -18,12 +19,14 @@ import (
 // siteFlags holds the command-line flags for drawn installations.
 type siteFlags struct {
 	count, from  int
+	crowds       int
 	name, faults string
 }
 
 func (f *siteFlags) register() {
 	flag.IntVar(&f.count, "installations", 0, "number of installations to draw; each gets -rounds faults and operations (6 if omitted)")
-	flag.IntVar(&f.from, "from", 1, "with -installations, the number of the first installation to run")
+	flag.IntVar(&f.crowds, "crowds", 0, "number of further installations to draw, in which a crowd of TLS clients meets -rounds overloads (3 if omitted)")
+	flag.IntVar(&f.from, "from", 1, "the number of the first drawn installation to run")
 	flag.StringVar(&f.name, "installation", "", "one installation to run with -faults, such as fence/strict/own-files")
 	flag.StringVar(&f.faults, "faults", "", "with -installation, the comma-separated faults of its rounds, each as NAME, NAME@primary or NAME@standby; with -rounds, the faults to draw from")
 }
@@ -32,7 +35,7 @@ func (f *siteFlags) selected() bool { return *f != siteFlags{from: 1} }
 
 // plans returns the installations that the flags select.
 func (f *siteFlags) plans(seed uint64, rounds int) (_ []site.Plan, err error) {
-	allowed := " seed bin logs all-logs n keep-going installations from rounds "
+	allowed := " seed bin logs all-logs n keep-going installations crowds from rounds "
 	if f.name != "" {
 		allowed = " seed bin logs all-logs n installation faults rounds "
 	}
@@ -53,10 +56,13 @@ func (f *siteFlags) plans(seed uint64, rounds int) (_ []site.Plan, err error) {
 			faults = site.DrawFaults(seed, rounds, faults)
 		}
 		return []site.Plan{{Site: s, Faults: faults}}, err
-	case f.from < 1 || f.from > f.count:
-		return nil, errors.New("-installations must be positive, and -from must be between 1 and that number")
+	case min(f.count, f.crowds) < 0 || f.from < 1 || f.from > f.count+f.crowds:
+		return nil, errors.New("the number of installations must be positive, and -from must be between 1 and that number")
 	}
-	return site.Draw(seed, f.count, cmp.Or(rounds, site.Rounds), scenario.Menu), nil
+	return slices.Concat(
+		site.Draw(seed, f.count, cmp.Or(rounds, site.Rounds), scenario.Menu),
+		site.DrawCrowds(seed, f.crowds, cmp.Or(rounds, len(site.Overloads))),
+	), nil
 }
 
 // run runs the selected installations one after the other. It shares the flags for logs, -n and -keep-going with p.
@@ -88,7 +94,7 @@ func runSite(ctx context.Context, seed uint64, plan site.Plan, bin string, p *pa
 	if err != nil {
 		return err
 	}
-	options := scenario.SiteOptions(plan.Site)
+	options := c.Options()
 	options.Disk = diskSize
 	if version := plan.Site.SubscriberVersion(); version != 0 {
 		if options.Postgres, err = installation.Postgres(ctx, version); err != nil {

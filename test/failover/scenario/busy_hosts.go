@@ -107,22 +107,21 @@ func (r *Run) watchLogs() (quiet func() error, err error) {
 	return func() error {
 		var errs []error
 		for _, h := range r.Hosts {
-			errs = append(errs, quietLog(h, sizes[h]))
+			errs = append(errs, quietLog(h, sizes[h], "has run out", "virtual IP released", "virtual IP acquired"))
 		}
 		return errors.Join(errs...)
 	}, nil
 }
 
-// quietLog returns an error if the host's pgproxy log reports an expired lease or a move of the virtual IP
-// after the byte offset from.
-func quietLog(h *rig.Host, from int64) error {
+// quietLog returns an error if the host's pgproxy log has one of the messages after the byte offset from.
+func quietLog(h *rig.Host, from int64, messages ...string) error {
 	text, err := os.ReadFile(h.MemberLog)
 	if err != nil {
 		return fmt.Errorf("read log of %s: %w", h.Name, err)
 	}
 	var errs []error
 	for line := range bytes.Lines(text[min(from, int64(len(text))):]) {
-		for _, bad := range []string{"has run out", "virtual IP released", "virtual IP acquired"} {
+		for _, bad := range messages {
 			if strings.Contains(string(line), bad) {
 				errs = append(errs, fmt.Errorf("%s: %s", h.Name, bytes.TrimSpace(line)))
 			}

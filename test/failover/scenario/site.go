@@ -13,7 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
 )
 
-// NewSiteChaos returns a Chaos that runs the rounds of a plan, on a cluster with SiteOptions. It plays the operator
+// NewSiteChaos returns a Chaos that runs the rounds of a plan, on a cluster with its Options. It plays the operator
 // where pgproxy waits for one, and checks more rules:
 //
 //  12. Writes return within 20 s, even while a single fault lasts, unless the manual lists the situation. In that case
@@ -22,12 +22,19 @@ import (
 //  14. Status names a key that differs on one host.
 //  15. With a subscriber, each consumer has exactly the primary's rows, unless pgproxy reports its slot as lost.
 //  16. A slot is lost only if pgproxy has shown it as not ready, or after an accepted loss or a restored disk.
+//  17. A statement that was still queued when its client's FIN or RST reached pgproxy never runs.
+//  18. Within 10 s after an overload ends, nine tenths of the earlier throughput are back.
+//  19. Load alone replaces no primary, moves no virtual IP and ends no member.
 func NewSiteChaos(seed uint64, plan site.Plan, log func(format string, args ...any)) (*Chaos, error) {
 	known := slices.Concat(Menu(plan.Site))
 	for _, entry := range plan.Faults {
+		if slices.Contains(site.Overloads, entry) {
+			continue
+		}
 		name, role, _ := strings.Cut(entry, "@")
 		if !slices.Contains(known, name) || !slices.Contains([]string{"", "primary", "standby"}, role) {
-			return nil, fmt.Errorf("fault %s: want one of %s, optionally followed by @primary or @standby", entry, strings.Join(known, ", "))
+			return nil, fmt.Errorf("fault %s: want one of %s, optionally followed by @primary or @standby, or one of %s",
+				entry, strings.Join(known, ", "), strings.Join(site.Overloads, ", "))
 		}
 	}
 	c, err := NewChaos(seed, nil, log)
@@ -38,6 +45,18 @@ func NewSiteChaos(seed uint64, plan site.Plan, log func(format string, args ...a
 	c.plan, c.key = &plan, newDifferingKey(plan.Site)
 	c.Asynchronous = plan.Site[site.Synchronous] == "off"
 	return c, errors.Join(c.Omit(ClockSteps), c.Omit(promotedByHand)) // c.faults supplies the second fault of a round
+}
+
+// Options returns the options of a cluster for the plan of NewSiteChaos.
+func (c *Chaos) Options() rig.Options {
+	o := SiteOptions(c.plan.Site)
+	if o.TLS = hasCrowd(*c.plan); o.TLS {
+		if !strings.Contains(o.Sections, "pool: {") {
+			o.Sections += "pool: {mode: transaction}\n"
+		}
+		o.Sections = strings.Replace(o.Sections, "pool: {", fmt.Sprintf("pool: {size: %d, ", crowdPool), 1)
+	}
+	return o
 }
 
 // SiteOptions returns the options of a cluster for s.
@@ -110,7 +129,7 @@ func addMember(ctx context.Context, all []*rig.Host, via, h *rig.Host) error {
 // and always if the plan names a role. Half of the other basic faults are combined with a second one.
 func (c *Chaos) drawForSite(ctx context.Context, r *Run, number int) []injection {
 	name, role, _ := strings.Cut(c.plan.Faults[number-1], "@")
-	all := slices.Concat(faults, siteFaults)
+	all := slices.Concat(faults, siteFaults, crowdFaults)
 	i := slices.IndexFunc(all, func(f fault) bool { return f.name == name })
 	t := target{Run: r, random: c.random, host: r.Primary, other: c.drawStandby(ctx, r), lasts: c.drawDuration()}
 	if role == "standby" || role == "" && (c.random.IntN(2) == 0 || name == "promote" || name == "recover") {
