@@ -167,7 +167,7 @@ test-versions: build ## run the failover tests on each PostgreSQL version on thi
 	done
 
 %/agent-tests:
-	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) -skip ^TestRebuildCommand ./failover/agent ./failover/agent/internal/synchronous
+	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) -skip ^TestRebuildCommand ./failover/agent ./failover/agent/internal/orphans ./failover/agent/internal/synchronous
 
 # The oldest and newest supported PostgreSQL versions. make test uses the installed one.
 OTHERS = 13 18

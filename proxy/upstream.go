@@ -91,6 +91,7 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 		Dial:           s.dialBackend,
 		BelowTLS:       func(raw net.Conn) net.Conn { return &tlsTransport{Conn: raw} },
 		Builtins:       &s.builtins,
+		LoggedIn:       deps.LoggedIn,
 		EndReplaced:    u.endReplacedSessions,
 		WatchSetting:   deps.WatchSetting,
 		ReplayBlocked:  u.leaveBlockedStandby,

@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/logical"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/orphans"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/internal/certfile"
@@ -59,6 +60,7 @@ type Agent struct {
 	shared      *settings.Keeper
 	logical     *logical.Keeper
 	synchronous *synchronous.Keeper
+	orphans     orphans.Keeper
 
 	// These topics belong to the loop and its steps. Each owns its fields, and points back to the Agent.
 	slots      slotKeeper
@@ -282,6 +284,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.background.Go(func() { a.shared.Run(ctx) })
 	a.background.Go(func() { a.logical.Run(ctx) })
 	a.background.Go(func() { a.upgrade.run(ctx) })
+	if a.deps.Managed {
+		a.background.Go(func() { a.orphans.Run(ctx, a.server.Conn, a.log) })
+	}
 	l := newLoop(a)
 	return l.run(ctx)
 }

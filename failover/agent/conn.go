@@ -9,6 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/keepalive"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 )
@@ -39,6 +40,11 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	if err != nil {
 		a.certificates.Note(b.Name, nil, err)
 		return query.Session{}, fmt.Errorf("connect to %s: %w", b.Name, err)
+	}
+	if !replication { // the session may hold a lock or a temporary slot when this host dies
+		if _, err := conn.Exec(ctx, keepalive.SetSQL(conn.PID())).ReadAll(); err != nil && ctx.Err() == nil {
+			a.log.Debug("could not set TCP keepalives", "server", b.Name, "err", err)
+		}
 	}
 	return query.Session{PgConn: conn}, nil
 }

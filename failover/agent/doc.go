@@ -38,6 +38,7 @@
 // This package has the loop and its steps. The packages below internal/ cannot name Agent:
 //
 //	archive, logical, settings, synchronous   the keepers; each declares what it needs (keepers.go)
+//	orphans                                   the keeper that ends the sessions of dead members
 //	local                                     the server's paths, connections and programs; start and stop
 //	autoconf                                  the only writer of postgresql.auto.conf
 //	datadir, disk, poll, query                functions without state
@@ -54,6 +55,7 @@
 //	walComparer     the last WAL comparison    inspections                 ctx ends
 //	settings        the shared settings        ticks, State                ctx ends
 //	logical         logical slots, 3 settings  ticks, State                ctx ends
+//	orphans         the members' claims        ticks                       ctx ends
 //	upgradeKeeper   the work after an upgrade  ticks                       ctx ends
 //	rehearsal       a copy of the schema       Rehearse, one at a time     it is done, or ctx ends
 //	extensions      the databases' extensions  ticks                       ctx ends

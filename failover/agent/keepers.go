@@ -8,6 +8,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
+	"github.com/pgproxy/pgproxy/internal/claim"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -107,6 +108,9 @@ func (a *Agent) SharedWarnings(doc *cluster.Shared) []string { return a.shared.W
 func (a *Agent) TryShared(ctx context.Context, doc *cluster.Shared) error {
 	return a.shared.Try(ctx, doc)
 }
+
+// Claim records the sessions that another member has opened on the server. The agent ends them if that member's host dies.
+func (a *Agent) Claim(q claim.Request) claim.Response { return a.orphans.Claim(q) }
 
 // LogicalSlots returns the current logical slots of the running server.
 func (a *Agent) LogicalSlots(ctx context.Context) ([]cluster.SlotState, error) {

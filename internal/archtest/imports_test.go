@@ -37,6 +37,7 @@ var imports = map[string]struct {
 	"internal/patroni":             {[]string{"internal/cluster"}, "it only asks Patroni, and reports to the components that decide"},
 	"internal/public":              {[]string{"internal/cluster"}, "it only makes copies of the cluster state and the reports"},
 	"internal/takeover":            {[]string{"internal/cluster"}, "its rules depend only on the cluster state and on what the caller has observed"},
+	"internal/keepalive":           {[]string{"internal/timing"}, "it only turns durations into server settings"},
 	"internal/loginlog":            {[]string{"internal/logthrottle"}, "it only needs the interval between two log lines"},
 	"internal/pgprobe":             {[]string{"internal/cleantext"}, "it only needs to sanitize the error messages of servers"},
 	"internal/archtest":            {nil, "it parses the other packages instead of importing them"},
@@ -91,6 +92,7 @@ var imports = map[string]struct {
 	"failover/agent/internal/local":       {[]string{"internal/cluster", "internal/pgupgrade", agent + "autoconf", agent + "datadir", agent + "disk", agent + "poll", agent + "query"}, "the local server must not depend on the loop or the keepers that use it"},
 	"failover/agent/internal/archive":     {belowKeepers, keepersApart},
 	"failover/agent/internal/logical":     {belowKeepers, keepersApart},
+	"failover/agent/internal/orphans":     {belowKeepers, keepersApart},
 	"failover/agent/internal/settings":    {belowKeepers, keepersApart},
 	"failover/agent/internal/synchronous": {belowKeepers, keepersApart},
 	"failover/agent/internal/query":       {[]string{"internal/cluster"}, "it uses the connection that its caller passes in"},
@@ -125,7 +127,7 @@ const keepersApart = "a keeper gets what it needs from the agent or from another
 // module unless the imports table allows it.
 var shared = []string{
 	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
-	"internal/cpulimit", "internal/hbablock", "internal/inputlimit", "internal/invite", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/timing", "internal/version",
+	"internal/claim", "internal/cpulimit", "internal/hbablock", "internal/inputlimit", "internal/invite", "internal/keepalive", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/timing", "internal/version",
 }
 
 // testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link

@@ -74,3 +74,13 @@ func (Timers) StandbyConnect() time.Duration { return 3 * time.Second }
 // StandbyUnreached returns how long a majority may fail to reach a synchronous standby before commits stop waiting
 // for it. The primary itself needs a minute (wal_sender_timeout) to notice that the standby's host is lost.
 func (Timers) StandbyUnreached() time.Duration { return 3 * time.Second }
+
+// These constants determine when a server gives up the connections of a member whose host is silent. The keepalive probes
+// span 30 s, so a shorter silence ends no session, whenever it begins.
+const (
+	ServerKeepaliveIdle     = 10 * time.Second
+	ServerKeepaliveInterval = 5 * time.Second
+	ServerKeepaliveCount    = 7
+	// Orphaned is the time from a host's last packet until the keepalives or the agent end its sessions.
+	Orphaned = ServerKeepaliveIdle + ServerKeepaliveCount*ServerKeepaliveInterval
+)

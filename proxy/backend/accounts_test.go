@@ -233,7 +233,7 @@ func TestRecentAnswers(t *testing.T) {
 
 // TestNoteLogin checks that NULL is treated as an empty value and that a truncated row is ignored.
 func TestNoteLogin(t *testing.T) {
-	message, err := (&pgproto3.DataRow{Values: [][]byte{[]byte("7"), []byte("10"), {}, []byte("t"), nil, []byte("f")}}).Encode(nil)
+	message, err := (&pgproto3.DataRow{Values: [][]byte{[]byte("7"), []byte("10"), {}, []byte("t"), nil, []byte("f"), nil}}).Encode(nil)
 	if err != nil {
 		t.Fatal(err)
 	}

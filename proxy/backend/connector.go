@@ -46,6 +46,8 @@ type Deps struct {
 	// CheckServer is called after each login of a client or of a shared LISTEN connection. If it returns an
 	// error, the connection is closed. It may be nil.
 	CheckServer func(ctx context.Context, b cluster.Backend, t Term, s Server) error
+	// LoggedIn is called with the server process of each new connection. It must not block, and may be nil.
+	LoggedIn func(address string, pid uint32)
 	// EndReplaced ends the sessions that Connector.Replaced reports. It may be nil.
 	EndReplaced func(ctx context.Context, primary cluster.Backend) error
 	// BelowTLS wraps raw before the TLS handshake. The owner of the connection can retrieve the wrapper with
@@ -75,6 +77,8 @@ type Connector struct {
 	catalogs catalogCache
 	groups   groupQueries
 	logins   loginlog.Log
+	// keepalives has the TCP keepalive settings of the servers.
+	keepalives keepalives
 	// handshakes limits the TLS handshakes that clients cause. See clientRoute.
 	handshakes *cpulimit.Limiter
 	// certificates has the faults of the servers' certificates, by address.
@@ -86,6 +90,9 @@ type Connector struct {
 
 // New returns a Connector. It does not open any connections.
 func New(r *Rules, deps Deps) *Connector {
+	if deps.LoggedIn == nil {
+		deps.LoggedIn = func(string, uint32) {}
+	}
 	c := &Connector{Patience: time.Second, deps: deps, lookupHost: lookupHost, catalogs: catalogCache{builtins: deps.Builtins}}
 	c.rules.Store(r)
 	c.handshakes = cpulimit.New(runtime.GOMAXPROCS(0) / 2)

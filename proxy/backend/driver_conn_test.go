@@ -51,7 +51,7 @@ func challenge(t *testing.T, then func(final []byte) []byte) *fake.Server {
 			final = nil
 		}
 		_, _ = conn.Write(then(final))
-		_, _, _ = pgwire.ReadMessage(conn, &buf, 1<<16)
+		fake.AnswerLogin(conn)
 	})
 }
 

@@ -28,6 +28,7 @@ func TestLookupsWaitForFullServer(t *testing.T) {
 			return
 		}
 		_, _ = conn.Write(fake.Greeting())
+		fake.AnswerLogin(conn)
 	})
 	c := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
 	c.deps.State = func() *cluster.State {

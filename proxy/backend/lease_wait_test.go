@@ -19,6 +19,7 @@ func TestLookupsWaitForLease(t *testing.T) {
 	server := fake.NewServer(t, func(conn net.Conn) {
 		fake.ReadStartup(conn)
 		_, _ = conn.Write(fake.Greeting())
+		fake.AnswerLogin(conn)
 	})
 	c := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
 	c.deps.State = func() *cluster.State {

@@ -58,7 +58,8 @@ type Conn struct {
 	// for this connection.
 	Defaults auth.SettingDefaults
 
-	inRecovery bool // result of pg_is_in_recovery() after the login; false if the query did not run
+	inRecovery bool   // result of pg_is_in_recovery() after the login; false if the query did not run
+	loaded     string // value of keepalive.LoadedSQL after the login; "" if the query did not run
 }
 
 // onStandby reports whether the server was a standby at the login. PostgreSQL 13 does not report
@@ -75,6 +76,25 @@ func (c *Conn) terminate() { pgwire.CloseSession(c, time.Now().Add(time.Second))
 func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, who *Identity, as auth.AccountName, cred *auth.Credential) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
+	account := &who.Account
+	if who.Replication == pgwire.ReplicationPhysical {
+		account = &auth.Account{} // the server applies no settings of the role
+	}
+	options := c.keepalives.of(b.Address).options(account)
+	conn, err := c.logInWith(ctx, b, t, who, as, cred, options)
+	if err != nil || conn.loaded == "" {
+		return conn, err
+	}
+	// Only the login shows whether the operator has just set or removed a keepalive value.
+	if now := c.currentKeepalives(ctx, b.Address, conn.loaded).options(&conn.Account); now != options {
+		conn.terminate()
+		return c.logInWith(ctx, b, t, who, as, cred, now)
+	}
+	return conn, nil
+}
+
+// logInWith is like logInOnce, with the given startup options in addition to the client's.
+func (c *Connector) logInWith(ctx context.Context, b cluster.Backend, t Term, who *Identity, as auth.AccountName, cred *auth.Credential, options string) (*Conn, error) {
 	var before *auth.Access
 	// Use the cached role and database only for a login on the primary. They were read there, and a standby
 	// may lag behind.
@@ -89,7 +109,10 @@ func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, wh
 	var conn *Conn
 	_, err = route.logIn(ctx, d, func(d *dialed) error {
 		conn = &Conn{Conn: d.Conn, Raw: d.raw, Protocol: pgwire.VersionLatest}
-		err := conn.startup(startupParams(who, as), d.login(c.credential(b.Address, who, cred), as.User, auth.TrustMD5))
+		err := conn.startup(withOptions(startupParams(who, as), options), d.login(c.credential(b.Address, who, cred), as.User, auth.TrustMD5))
+		if err == nil {
+			c.deps.LoggedIn(b.Address, conn.PID)
+		}
 		if err == nil && who.Replication == pgwire.ReplicationNone {
 			err = c.identify(ctx, conn, as, before)
 		}

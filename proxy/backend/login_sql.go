@@ -3,6 +3,7 @@ package backend
 import (
 	"strconv"
 
+	"github.com/pgproxy/pgproxy/internal/keepalive"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
@@ -31,24 +32,25 @@ const startedSQL = "SELECT (extract(epoch FROM pg_catalog.pg_postmaster_start_ti
 // identitySQL selects the server's start time and the OIDs of the session's role and database. It runs on a
 // client's connection right after the login. It reads no table, because a new server process has empty
 // catalog caches.
-const identitySQL = startedSQL + ", a.usesysid, a.datid, NULL, NULL, pg_catalog.pg_is_in_recovery() FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) AS a"
+const identitySQL = startedSQL + ", a.usesysid, a.datid, NULL, NULL, pg_catalog.pg_is_in_recovery(), " + keepalive.LoadedSQL +
+	" FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) AS a"
 
 // loginSQL selects the server's start time, the OIDs of the session's role and database, the superuser flag,
 // and the settings of that role and database. Right after a login, it takes three times as long as
 // identitySQL, which omits the last two.
 var loginSQL = startedSQL + ", r.oid, d.oid, r.rolsuper, " + settingsSQL("r.oid", "d.oid") +
-	", pg_catalog.pg_is_in_recovery() FROM pg_catalog.pg_roles AS r, pg_catalog.pg_database AS d" +
+	", pg_catalog.pg_is_in_recovery(), " + keepalive.LoadedSQL + " FROM pg_catalog.pg_roles AS r, pg_catalog.pg_database AS d" +
 	" WHERE r.rolname" + equals + "SESSION_USER AND d.datname" + equals + "pg_catalog.current_database()"
 
-// noteLogin parses the result row of identitySQL or loginSQL. Both end with pg_is_in_recovery().
+// noteLogin parses the result row of identitySQL or loginSQL. Both end with pg_is_in_recovery() and keepalive.LoadedSQL.
 func (c *Conn) noteLogin(row []byte) {
 	columns, _ := pgwire.ReadDataRow(row)
-	if len(columns) != 6 {
+	if len(columns) != 7 {
 		return
 	}
 	c.Started, _ = strconv.ParseUint(string(columns[0]), 10, 64) // microseconds since 1970; 0 if malformed
 	c.Account = auth.Account{Role: parseOID(columns[1]), Database: parseOID(columns[2]), Super: string(columns[3]) == "t", Settings: string(columns[4])}
-	c.inRecovery = string(columns[5]) == "t"
+	c.inRecovery, c.loaded = string(columns[5]) == "t", string(columns[6])
 }
 
 func parseOID(text []byte) uint32 {

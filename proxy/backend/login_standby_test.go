@@ -46,7 +46,7 @@ func TestLoginFindsStandbyAsPrimary(t *testing.T) {
 				}
 				_, _ = conn.Write(pgwire.AppendReadyForQuery(pgwire.AppendBackendKeyData(b, 42, []byte("abcd")), pgwire.TxIdle))
 				if _, _, err := pgwire.ReadMessage(conn, new([]byte), 1<<16); err == nil {
-					row, _ := (&pgproto3.DataRow{Values: [][]byte{5: []byte(tt.inRecovery)}}).Encode(nil)
+					row, _ := (&pgproto3.DataRow{Values: [][]byte{5: []byte(tt.inRecovery), 6: nil}}).Encode(nil)
 					_, _ = conn.Write(pgwire.AppendReadyForQuery(row, pgwire.TxIdle))
 				}
 			})

@@ -345,6 +345,12 @@ func (m *monitor) config(address, database string, t Term) (*pgx.ConnConfig, err
 	// pgconn must expect protocol 3.0, because logInDriver sends the startup message with that version.
 	config.MinProtocolVersion, config.MaxProtocolVersion = "3.0", "3.0"
 	pgprobe.CleanFatalErrors(&config.Config)
+	if to.Network != "unix" {
+		config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+			m.connector.deps.LoggedIn(address, conn.PID())
+			return m.connector.setKeepalives(ctx, address, conn)
+		}
+	}
 	m.connector.route(address, t).configureDriver(&config.Config, r.monitorLogin)
 	return config, nil
 }

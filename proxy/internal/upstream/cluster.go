@@ -50,6 +50,7 @@ type Deps struct {
 	Observations        func() map[string]cluster.Observation
 	ObservationsChanged func() <-chan struct{}
 	RequestProbe        func(backend string)
+	LoggedIn            func(address string, pid uint32)
 	WatchSetting        func(name string)
 	StillRunning        func(ctx context.Context, backend string, began uint64) bool
 	Sampler             Sampler
@@ -307,6 +308,7 @@ func (c *Cluster) connectorDeps() backend.Deps {
 			return c.Pools.MakeRoom(backend, pool.User{Database: as.Database, Name: as.User}, code, routine)
 		},
 		Builtins:    c.Builtins,
+		LoggedIn:    c.LoggedIn,
 		CheckServer: c.checkServer,
 		EndReplaced: c.EndReplaced,
 		BelowTLS:    c.BelowTLS,

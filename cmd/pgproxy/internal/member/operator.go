@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/internal/claim"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/page"
@@ -171,10 +172,13 @@ func (s *stack) activity(ctx context.Context, backend string, pids []uint32) (ma
 	return all, err
 }
 
-// operate handles a request that another member has forwarded, for an operator or for its status page.
+// operate handles a request that another member has sent for an operator, for its status page, or to claim sessions.
 func (s *stack) operate(_ context.Context, verb string, order json.RawMessage) (json.RawMessage, error) {
 	if verb == postgresVerb {
 		return s.member.answerPostgresVerb()
+	}
+	if verb == claim.Verb {
+		return s.member.answerClaim(order)
 	}
 	if verb == page.LoadVerb && s.page != nil {
 		return s.page.Answer()

@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/health"
 	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/claim"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/hook"
 	"github.com/pgproxy/pgproxy/internal/identity"
@@ -57,6 +58,7 @@ type stack struct {
 	upstream   *proxy.Upstream  // exists even on a witness, whose health checks need its login settings
 	writes     *outcome.Watcher // nil on a witness
 	patroni    *patroni.Tracker // nil unless failover.mode is patroni
+	claims     *claim.Sender    // nil unless other members may have agents
 	public     pcp.Deps         // data that /readyz and systemctl status may show without authentication
 	operator   *pcp.Server      // nil if the operator API is disabled
 	page       *page.Page       // nil unless metrics.listen is set
@@ -148,6 +150,9 @@ func (s *stack) start(start func(name string, run func(context.Context) error)) 
 	if s.patroni != nil {
 		start("patroni", s.patroni.Run)
 	}
+	if s.claims != nil {
+		start("claims", s.claims.Run)
+	}
 	if s.writes != nil {
 		start("writes", s.writes.Run)
 	}
@@ -219,6 +224,7 @@ func (s *stack) newUpstream(deps stackDeps) (*proxy.Upstream, error) {
 		Lease:               s.lease(),
 		Nudge:               s.watchdog.Nudge,
 		CancelElsewhere:     s.watchdog.CancelElsewhere,
+		LoggedIn:            s.addClaims(),
 		ClusterSecret:       deps.secret,
 		Observations:        s.monitor.Observations,
 		ObservationsChanged: s.monitor.Changed,

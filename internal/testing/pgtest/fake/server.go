@@ -71,8 +71,8 @@ func AnswerLogin(conn net.Conn) {
 	if _, _, err := pgwire.ReadMessage(conn, &buf, 1<<16); err != nil {
 		return
 	}
-	row := append([]byte{0, 6, 0, 0, 0, 4}, "1234"...)
-	row = append(row, bytes.Repeat([]byte{0xff}, 5*4)...) // five NULL columns
+	row := append([]byte{0, 7, 0, 0, 0, 4}, "1234"...)
+	row = append(row, bytes.Repeat([]byte{0xff}, 6*4)...) // six NULL columns
 	b := pgwire.AppendMessage(nil, pgwire.DataRow, row)
 	_, _ = conn.Write(pgwire.AppendReadyForQuery(pgwire.AppendCommandComplete(b, "SELECT 1"), pgwire.TxIdle))
 }
