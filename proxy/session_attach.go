@@ -398,7 +398,7 @@ func (s *clientSession) release(sv *attachedConn, left session.Detachment) {
 		if sv.state == writeReady && s.mu.core.Busy() != sv.slot {
 			_, _ = sv.sock.Write(pgwire.AppendEmpty(nil, pgwire.Terminate))
 		}
-		serverConn.Finish()
+		serverConn.Finish(s.limitLeftover(sv))
 		return
 	case unread:
 		serverConn.Terminate()

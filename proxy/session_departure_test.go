@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -65,6 +66,7 @@ func TestDepartedClients(t *testing.T) {
 			run("no wait", (*departureRig).testNoWait)
 			run("running", (*departureRig).testRunning)
 			run("counted", (*departureRig).testCounted)
+			run("limited", (*departureRig).testLimited)
 		})
 	}
 }
@@ -258,9 +260,7 @@ func (r *departureRig) testRunning() {
 // ends before the statement.
 func (r *departureRig) testCounted() {
 	const sql = "INSERT INTO t SELECT 1 FROM " + waits
-	unsynced := pgwire.AppendMessage(pgwire.AppendParse(nil, "", sql, nil), pgwire.Bind, make([]byte, 8))
-	unsynced = pgwire.AppendEmpty(pgwire.AppendMessage(unsynced, pgwire.Execute, make([]byte, 5)), pgwire.Flush)
-	for rows, input := range [][]byte{unsynced, pgwire.AppendQuery(nil, sql)} {
+	for rows, input := range [][]byte{withoutSync(sql), pgwire.AppendQuery(nil, sql)} {
 		unblock := r.blockStatements("h1")
 		conn, s := r.open()
 		send(r.t, conn, input)
@@ -273,5 +273,28 @@ func (r *departureRig) testCounted() {
 		}
 		unblock()
 		r.wantRows(fmt.Sprint(rows))
+	}
+}
+
+// withoutSync returns the messages that execute sql, followed by Flush.
+func withoutSync(sql string) []byte {
+	b := pgwire.AppendMessage(pgwire.AppendParse(nil, "", sql, nil), pgwire.Bind, make([]byte, 8))
+	return pgwire.AppendEmpty(pgwire.AppendMessage(b, pgwire.Execute, make([]byte, 5)), pgwire.Flush)
+}
+
+// testLimited checks that a statement that outlives its session gets only the rest of each limit.
+func (r *departureRig) testLimited() {
+	r.blockStatements("h1")
+	for _, entry := range []LimitConfig{{Query: time.Hour}, {Transaction: time.Hour}} {
+		conn, s := r.open("BEGIN")
+		s.upstream.limits.Store(newLimits([]LimitConfig{entry})) // this starts no sweep
+		send(r.t, conn, withoutSync("SELECT "+waits))
+		r.await("h1", ofClients(waiting), "1")
+		s.locked(func() {
+			s.clock.since.Add(-int64(time.Hour))
+			s.clock.transaction.Add(-int64(time.Hour))
+		})
+		conn.Close()
+		r.await("h1", ofClients(waiting), "0")
 	}
 }

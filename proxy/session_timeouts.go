@@ -84,10 +84,8 @@ type violation struct {
 	activity activity
 }
 
-// check returns the timeout that a session's activity a has exceeded, if any. next is the earliest time at
-// which that activity needs to be checked again.
-func (t *sessionTimeouts) check(a activity, now int64) (v violation, next int64) {
-	e := t.entry
+// firstLimit returns the timeout of e that a will exceed first, and when. next is never if none applies.
+func (a activity) firstLimit(e *LimitConfig) (v violation, next int64) {
 	next = never
 	bound := func(limit limitKey, began int64, bound time.Duration) {
 		if end := began + int64(bound); began != 0 && bound > 0 && end < next {
@@ -105,6 +103,13 @@ func (t *sessionTimeouts) check(a activity, now int64) (v violation, next int64)
 	case stateQueued:
 		// A session that waits for a server is limited by hold.timeout and pool.wait instead.
 	}
+	return v, next
+}
+
+// check returns the timeout that a session's activity a has exceeded, if any. next is the earliest time at
+// which that activity needs to be checked again.
+func (t *sessionTimeouts) check(a activity, now int64) (v violation, next int64) {
+	v, next = a.firstLimit(t.entry)
 	switch {
 	case next > now:
 		return violation{}, next

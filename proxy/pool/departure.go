@@ -15,7 +15,9 @@ const finishReads = 2
 // Finish closes the connection of a departed client, and lets the server process all that was sent. It does not block.
 // The connection counts against the limits until the server has closed its side, which happens when its process exits.
 // A server that keeps sending is cut off instead, because a failed send ends its statement.
-func (lc *LeasedConn) Finish() {
+//
+// If watch is not nil, it runs in the background meanwhile. Its context is canceled when the connection is closed.
+func (lc *LeasedConn) Finish(watch func(context.Context)) {
 	if half, ok := lc.Conn.(interface{ CloseWrite() error }); ok {
 		_ = half.CloseWrite() // after an error, the read fails too
 	}
@@ -26,9 +28,15 @@ func (lc *LeasedConn) Finish() {
 		lc.CloseFor(LoginLeftover)
 		return
 	}
-	// Start the goroutine while holding the lock, so that shutdown is sure to wait for it.
-	genCtx := lc.pool.genCtx
-	p.background.Go(func() { lc.awaitExit(genCtx) })
+	// Start the goroutines while holding the lock, so that shutdown is sure to wait for them.
+	ctx, cancel := context.WithCancel(lc.pool.genCtx)
+	p.background.Go(func() {
+		defer cancel()
+		lc.awaitExit(ctx)
+	})
+	if watch != nil {
+		p.background.Go(func() { watch(ctx) })
+	}
 	p.mu.Unlock()
 }
 
