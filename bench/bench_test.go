@@ -139,7 +139,7 @@ func TestSelection(t *testing.T) {
 	}
 	const row = "select simple, c=1"
 	for args, selections := range map[string][]selection{
-		"":               {tables["bench"], tables["odyssey"]},
+		"":               {tables["bench"], tables["odyssey"], tables["overload"]},
 		"-table odyssey": {tables["odyssey"]},
 		"-other old":     {comparison, others},
 		"-run ^select.simple,.c=1$ -other old -systems odyssey,pgproxy-prepare": {{row: {odyssey, preparing, preparing + otherSuffix}}},
@@ -215,11 +215,17 @@ func TestMissedTargetFailsTheCommand(t *testing.T) {
 		}
 		for _, m := range []measurement{good, bad, {Err: "it ended"}} {
 			var p report
-			p.add(benchCase{name: target.benchCase}, target.of, m)
-			if target.baseline != "" {
-				p.add(benchCase{name: target.benchCase}, target.baseline, all(1))
+			rounds := []measurement{m}
+			if target.metric.name == worstRound.name {
+				rounds = append(rounds, all(100), all(100)) // The median meets its own target.
 			}
-			if err := p.publish(io.Discard, o); (err == nil) != (m == good) || len(p.Targets) != 1 {
+			for _, round := range rounds {
+				p.add(benchCase{name: target.benchCase}, target.of, round)
+				if target.baseline != "" {
+					p.add(benchCase{name: target.benchCase}, target.baseline, all(1))
+				}
+			}
+			if err := p.publish(io.Discard, o); (err == nil) != (m == good) || len(p.Targets) == 0 {
 				t.Errorf("%+v with %+v: error %v, verdicts %v", target, m, err, p.Targets)
 			}
 			if err := os.Remove(o.output); err != nil {
@@ -293,8 +299,11 @@ func TestRatioTables(t *testing.T) {
 		p.add(load, pgproxy, measurement{Throughput: float64(10+i) * speed, CPU: 11, ServerCPU: 60, StandbyShare: 66})
 		p.add(load, pgproxy+otherSuffix, measurement{Throughput: 5 * speed, CPU: 22, ServerCPU: 60})
 	}
+	p.add(benchCase{name: "outage"}, pgbouncer, measurement{})
+	p.add(benchCase{name: "outage"}, pgproxy, measurement{Throughput: 20})
 	got := p.ratioTable() + p.otherTable()
 	for _, want := range []string{
+		"| outage | pgproxy | 20 / 0 | - | - | - | - |",
 		"| load | pgproxy | 1.20 (1.10 to 1.30) | 0.60 | 1.10 | 1.50 | 66 % |",
 		"| load | pgpool | fails | fails | fails | fails | - |",
 		"| load | pgproxy | 2.40 (2.20 to 2.60) | 0.50 (0.50 to 0.50) | 1.00 | - |",

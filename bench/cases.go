@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -41,7 +42,24 @@ const (
 	slowPageCase      = "page with waits of 10 ms, 200 clients on 10 servers"
 	tenantCase        = "tenant extended, c=16"
 	tenantScalingCase = "tenant extended, c=16, a quarter of a CPU per server"
+	rsaLoginCase      = "login with TLS, RSA 2048, c=16"
+	ecdsaLoginCase    = "login with TLS, ECDSA P-256, c=16"
+	tlsReadCase       = "select prepared, TLS on both sides, c=16"
+	tlsWriteCase      = "tpc-b prepared, TLS on both sides, c=16"
 )
+
+const (
+	rsaKey   = "RSA 2048"
+	ecdsaKey = "ECDSA P-256"
+)
+
+func stormCase(o options, key string) string {
+	return fmt.Sprintf("storm of %d logins with TLS, %s", o.storm, key)
+}
+
+func lockCase(o options) string {
+	return fmt.Sprintf("requests %.0f s after a lock of %.0f s", o.recoveryTime.Seconds(), o.lockTime.Seconds())
+}
 
 func isProxy(s *system) bool       { return s.name != direct }
 func authenticates(s *system) bool { return s.name != direct && s.name != haproxy }
@@ -58,7 +76,7 @@ func stages(o options) []stage {
 	const few = 500
 	const defaultSize = 20 // PgBouncer's default_pool_size
 	idleName := fmt.Sprintf("%d idle clients", o.idle)
-	return []stage{
+	return append([]stage{
 		{systems: systems(defaultSize, few+20, o.loops), alone: true, cases: []benchCase{
 			{fmt.Sprintf("%d idle sessions", few), sessionUnit, isProxy, idle(few, ""), nil},
 		}},
@@ -71,6 +89,37 @@ func stages(o options) []stage {
 		}},
 		{systems: systems(defaultSize, 80, o.loops), cases: loadCases()},
 		{systems: systems(o.crowdServers, o.crowd+20, o.loops), cases: crowdCases(o)},
+	}, overloadStages(o, defaultSize)...)
+}
+
+// overloadStages returns the stages that compare pgproxy with PgBouncer under overload and with TLS.
+func overloadStages(o options, size int) []stage {
+	pair := func(size int, tls encryption) (all []*system) {
+		// A proxy may still count the connections that clients have given up.
+		for _, s := range systems(size, 10000, o.loops) {
+			if s.name == pgbouncer || strings.TrimSuffix(s.name, otherSuffix) == pgproxyP {
+				s.oneServer, s.TLS = true, tls
+				all = append(all, s)
+			}
+		}
+		return all
+	}
+	withTLS := func(args string) load { return pgbench{args: args, params: "sslmode=require"}.run }
+	login := withTLS("-c 16 -S -C")
+	return []stage{
+		{systems: pair(size, encryption{RSA: true}), cases: []benchCase{
+			{stormCase(o, rsaKey), "tx", nil, loginStorm, nil},
+			{rsaLoginCase, "tx", nil, login, nil},
+		}},
+		{systems: pair(size, encryption{}), cases: []benchCase{
+			{stormCase(o, ecdsaKey), "tx", nil, loginStorm, nil},
+			{ecdsaLoginCase, "tx", nil, login, nil},
+		}},
+		{systems: pair(lockPoolSize, encryption{}), alone: true, cases: []benchCase{{lockCase(o), "tx", nil, afterLock, nil}}},
+		{systems: pair(size, encryption{ToServers: true}), cases: []benchCase{
+			{tlsReadCase, "tx", nil, withTLS("-c 16 -S -M prepared"), []setup{offerTLS}},
+			{tlsWriteCase, "tx", nil, withTLS("-c 16 -b tpcb-like -M prepared"), []setup{offerTLS}},
+		}},
 	}
 }
 

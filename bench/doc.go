@@ -1,6 +1,7 @@
 // Command bench compares pgproxy with other PostgreSQL proxies. It runs the same pgbench workloads through
 // each system against the same PostgreSQL cluster. The systems take turns in interleaved rounds, so a
-// slowdown of the machine affects all of them.
+// slowdown of the machine affects all of them. The workloads with clients that time out (overload.go) use a client of
+// their own (client.go).
 //
 // Without flags, it measures the tables of docs/benchmarks.md (selection.go). It exits with status 1 if one of the
 // targets that it has measured is missed (targets.go).

@@ -33,6 +33,9 @@ type options struct {
 	idle                int           // number of clients in the idle cases
 	idleTime            time.Duration // how long the idle clients are observed
 	crowd, crowdServers int           // numbers of clients and server connections in crowdCases
+	storm               int           // number of clients in loginStorm
+	lockTime            time.Duration // how long afterLock holds its lock
+	recoveryTime        time.Duration // time from the end of that lock to the measurement
 
 	output, markdown string // JSON output file; optional Markdown file for the tables of ratios
 }
@@ -58,7 +61,7 @@ func main() {
 }
 
 func parseOptions(args []string) (options, error) {
-	o := options{idle: 10000, idleTime: 10 * time.Second}
+	o := options{idle: 10000, idleTime: 10 * time.Second, storm: 1500, lockTime: 5 * time.Second, recoveryTime: 25 * time.Second}
 	flags := flag.NewFlagSet("bench", flag.ExitOnError)
 	quick := flags.Bool("quick", false, "run one round of one second with fewer clients (about two minutes)")
 	originals := slices.DeleteFunc(systemNames(), func(name string) bool { return strings.HasSuffix(name, otherSuffix) })
@@ -69,7 +72,7 @@ func parseOptions(args []string) (options, error) {
 			return err
 		})
 	flags.BoolVar(&o.targets, "targets", false, "measure only the cases and systems that have a performance target")
-	flags.StringVar(&o.table, "table", "", "measure only this table of docs/benchmarks.md: bench or odyssey")
+	flags.StringVar(&o.table, "table", "", "measure only this table of docs/benchmarks.md: bench, odyssey or overload")
 	flags.IntVar(&o.loops, "loops", (runtime.GOMAXPROCS(0)+1)/2, "number of pgproxy's event loops and of Odyssey's worker threads")
 	flags.IntVar(&o.rounds, "rounds", 15, "number of runs of each case on each system; the median is reported")
 	flags.DurationVar(&o.duration, "duration", 2*time.Second, "length of one pgbench run, in whole seconds")
@@ -84,6 +87,7 @@ func parseOptions(args []string) (options, error) {
 	if *quick {
 		o.rounds, o.duration, o.idleTime = 1, time.Second, time.Second
 		o.idle, o.crowd, o.crowdServers = 500, 500, 5
+		o.storm, o.lockTime, o.recoveryTime = 150, time.Second, time.Second
 	}
 	if *names != "" {
 		o.systems = strings.Split(*names, ",")

@@ -11,14 +11,16 @@ type metric struct {
 	name           string
 	of             func(measurement) float64
 	higherIsBetter bool
+	overRounds     func(ratios []float64) float64 // selects the ratio that a target limits
 }
 
 var (
-	perUnit    = metric{"CPU", func(m measurement) float64 { return m.CPU }, false}
-	throughput = metric{"throughput", func(m measurement) float64 { return m.Throughput }, true}
-	p99        = metric{"p99", func(m measurement) float64 { return m.P99 }, false}
-	servers    = metric{"servers' CPU", func(m measurement) float64 { return m.ServerCPU }, false}
-	standbys   = metric{"% by standbys", func(m measurement) float64 { return m.StandbyShare }, true}
+	perUnit    = metric{"CPU", func(m measurement) float64 { return m.CPU }, false, median}
+	throughput = metric{"throughput", func(m measurement) float64 { return m.Throughput }, true, median}
+	worstRound = metric{"worst round's throughput", throughput.of, true, slices.Min[[]float64]}
+	p99        = metric{"p99", func(m measurement) float64 { return m.P99 }, false, median}
+	servers    = metric{"servers' CPU", func(m measurement) float64 { return m.ServerCPU }, false, median}
+	standbys   = metric{"% by standbys", func(m measurement) float64 { return m.StandbyShare }, true, median}
 )
 
 // ratios returns the ratio between two systems in each round, in ascending order. The speed of a machine varies from
@@ -40,8 +42,10 @@ func (m metric) ratioCell(of, base *result, spread bool) string {
 		return "-"
 	case of.Err != "" || base.Err != "":
 		return "fails"
-	case m.of(of.measurement) == 0 || m.of(base.measurement) == 0:
+	case m.of(of.measurement) == 0:
 		return "-"
+	case m.of(base.measurement) == 0:
+		return fmt.Sprintf("%.0f / 0", m.of(of.measurement))
 	}
 	ratios := m.ratios(of, base)
 	text := fmt.Sprintf("%.2f", median(ratios))

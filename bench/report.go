@@ -174,7 +174,9 @@ func (p *report) markdown() string {
 	p.markdownTable(w, "CPU time per transaction in microseconds (proxy; all servers)", "tx",
 		func(r *result) string { return cell("%.1f", r.CPU) + "; " + cell("%.0f", r.ServerCPU) })
 	p.markdownTable(w, "Transactions per second; latency in milliseconds (median / 99th percentile)", "tx",
-		func(r *result) string { return fmt.Sprintf("%.0f; %.2f / %.1f", r.Throughput, r.P50, r.P99) })
+		func(r *result) string {
+			return fmt.Sprintf("%.0f; %s / %s", r.Throughput, cell("%.2f", r.P50), cell("%.1f", r.P99))
+		})
 	p.markdownTable(w,
 		"Bulk transfers (proxy CPU time per megabyte in microseconds; megabytes per second)", "MB",
 		func(r *result) string { return cell("%.0f", r.CPU) + fmt.Sprintf("; %.0f", r.Throughput) })

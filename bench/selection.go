@@ -20,7 +20,7 @@ func (s selection) all(f func(benchCase, system string) bool) bool {
 	return true
 }
 
-// manualTables returns the tables of docs/benchmarks.md by the names of their markers. Together they must take less than
+// manualTables returns the tables of docs/benchmarks.md by the names of their markers. Each must take less than
 // 30 minutes.
 func manualTables(o options) map[string]selection {
 	return map[string]selection{
@@ -44,6 +44,15 @@ func manualTables(o options) map[string]selection {
 			selectCase:        {pgbouncer, odyssey, pgproxyP, preparing},
 			tenantCase:        {pgbouncer, odyssey, oneStandby},
 			tenantScalingCase: {pgbouncer, odyssey, threeServers},
+		},
+		"overload": {
+			stormCase(o, rsaKey):   {pgbouncer, pgproxyP},
+			stormCase(o, ecdsaKey): {pgbouncer, pgproxyP},
+			rsaLoginCase:           {pgbouncer, pgproxyP},
+			ecdsaLoginCase:         {pgbouncer, pgproxyP},
+			lockCase(o):            {pgbouncer, pgproxyP},
+			tlsReadCase:            {pgbouncer, pgproxyP},
+			tlsWriteCase:           {pgbouncer, pgproxyP},
 		},
 	}
 }

@@ -71,6 +71,9 @@ type system struct {
 	UntilWrite bool // true for balance.transactions: until_write
 	OneStandby bool // true if only the first standby has a weight
 
+	oneServer bool // true if the system knows only the primary
+	TLS       encryption
+
 	// The remaining fields are set when the system starts.
 	Dir      string // directory with the system's files; empty if it is not running
 	Port     int    // listening port on 127.0.0.1
@@ -141,12 +144,11 @@ var (
 	templates = template.Must(template.New("").Funcs(functions).ParseFS(files, "files/*"))
 )
 
-// prepare is a shell script that copies the binary $2 into the directory $1, creates a certificate there, and
-// makes the servers' user the owner of the directory.
+// prepare is a shell script that copies the binary $2 into the directory $1, and makes the servers' user the owner
+// of the directory.
 const prepare = `set -e
 cp "$2" "$1/pgproxy"
 cd "$1"
-openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=h -keyout server.key -out server.crt
 chown -R --reference=../h1/data .`
 
 // configure creates the directory of s. Every system gets the same set of files.
@@ -164,6 +166,9 @@ func (b *testbed) configure(ctx context.Context, s *system) error {
 			return err
 		}
 	}
+	if err := s.TLS.createCertificate(ctx, s.Dir); err != nil {
+		return err
+	}
 	program := b.pgproxy
 	if strings.HasSuffix(s.name, otherSuffix) {
 		program = b.other
@@ -178,6 +183,9 @@ func (b *testbed) configure(ctx context.Context, s *system) error {
 // start starts a system and waits until it can run a query.
 func (b *testbed) start(ctx context.Context, s *system) error {
 	s.Dir, s.Servers, s.Verifier = filepath.Join(b.Dir(), s.name), b.Servers, b.verifier
+	if s.oneServer {
+		s.Servers = s.Servers[:1]
+	}
 	if s.name == direct {
 		s.Port = b.Primary().Port
 		return b.configure(ctx, s)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"text/tabwriter"
+	"time"
 )
 
 // A target is a limit on a metric of one system in one case.
@@ -37,6 +38,16 @@ func targets(o options) []target {
 		{"tpc-b, c=16", throughput, pgproxy, pgbouncer, 0.7},
 		{"connect per transaction, scram, c=16", throughput, pgproxy, pgbouncer, 0.75},
 		{crowdCase(o, "simple"), throughput, equalPools, pgbouncer, 0.6},
+		// The remaining bounds are goals without that margin. docs/benchmarks.md says which are missed, and why.
+		{stormCase(o, rsaKey), throughput, pgproxyP, pgbouncer, 1},
+		{stormCase(o, rsaKey), worstRound, pgproxyP, pgbouncer, 0.7},
+		{stormCase(o, ecdsaKey), throughput, pgproxyP, pgbouncer, 1},
+		{stormCase(o, ecdsaKey), worstRound, pgproxyP, pgbouncer, 0.7},
+		{rsaLoginCase, perUnit, pgproxyP, pgbouncer, 1.2},
+		{ecdsaLoginCase, perUnit, pgproxyP, pgbouncer, 1.2},
+		{lockCase(o), throughput, pgproxyP, "", float64(time.Second / requestInterval)}, // all requests; PgBouncer may serve none
+		{tlsReadCase, throughput, pgproxyP, pgbouncer, 1.1},
+		{tlsWriteCase, throughput, pgproxyP, pgbouncer, 1.1},
 	}
 }
 
@@ -63,7 +74,7 @@ func (t target) judge(p *report) (row targetRow, ok bool) {
 	row.Measured = t.metric.of(of.measurement)
 	if t.baseline != "" {
 		row.Target += " / " + t.baseline
-		row.Measured = median(t.metric.ratios(of, base))
+		row.Measured = t.metric.overRounds(t.metric.ratios(of, base))
 	}
 	row.Bound, row.Verdict = fmt.Sprintf("<= %.2f", t.bound), "missed"
 	if t.metric.higherIsBetter {

@@ -7,6 +7,9 @@ listen:
   tls: {cert_file: server.crt, key_file: server.key, mode: allow}
   loops: {{.Loops}}
   driver: {{or .Driver "auto"}}
+{{- if .TLS.ToServers}}
+backend_tls: {mode: require}
+{{- end}}
 auth: {hba_file: hba, password_file: pgproxy.passwords}
 monitor: {user: pgproxy, password_file: monitor.password, database: postgres}
 balance: {mode: "{{.Balance}}"{{if .UntilWrite}}, transactions: until_write{{end}}}

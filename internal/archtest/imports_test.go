@@ -108,7 +108,7 @@ var imports = map[string]struct {
 	"configs/importer":       {[]string{"configs", "proxy/auth"}, "it only has to produce files that configs and auth accept"},
 	"cmd/pgproxy":            {[]string{"cmd/pgproxy/internal/...", "configs/...", "internal/cluster", "internal/diagnosis", "internal/hook", "internal/outcome", "internal/patroni", "internal/pgupgrade", "internal/pgwire", "internal/identity", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "pcp/console", "pcp/page", "pcp/pgpool", "proxy/..."}, "this is the only package that connects all components"},
 	"cmd/pgproxy-demo":       {[]string{"internal/testing/...", "pcp"}, "it runs the pgproxy binary and queries it as an operator would"},
-	"bench":                  {[]string{"internal/testing/await", "internal/testing/pgtest", "internal/testing/suitelock", "test/document"}, "the benchmark runs pgproxy as a binary, as users do"},
+	"bench":                  {[]string{"internal/testing/await", "internal/testing/pgtest", "internal/testing/suitelock", "proxy/auth", "test/document"}, "the benchmark runs pgproxy as a binary, as users do; only its own clients use proxy/auth, to log in"},
 	"test":                   {[]string{"..."}, "end-to-end tests may import any package"},
 }
 
