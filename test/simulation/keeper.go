@@ -125,6 +125,10 @@ func (k *keeper) inspect() {
 	if action == drbd.None || k.task != nil {
 		return
 	}
+	// The real keeper sees no record until its member has caught up. The model tries the other steps on an old one too.
+	if action == drbd.Abandon && m.holder.End().IsZero() {
+		return
+	}
 	t := &diskTask{action: action, look: look, record: record, epoch: m.state.Epoch}
 	k.task, k.begun = t, action
 	s.trace("%s: disk: %s, term %d: %v", m.name, action, record.Term, k.host)
