@@ -354,8 +354,14 @@ failover:
       #loop_wait: 0s
       # Patroni's `retry_timeout`, such as 10s.
       #retry_timeout: 0s
+  # How long a host or the network can be silent without a failover, a move of a virtual IP or the
+  # end of a session on the primary. A host that is really lost is given up 2 s later than
+  # this. It does not apply to crashes, to standbys or to `mode: external`. Range: 0 to
+  # 10s; 0 gives the fastest failover.
+  tolerance: 3s
   # How long a member can be without a majority before its agent restarts the local primary as a
-  # standby. Right after pgproxy starts, `start_wait` is added to it. Range: 1s to 24h.
+  # standby. It outlasts `tolerance` in any case. Right after pgproxy starts, `start_wait` is added
+  # to it. Range: 1s to 24h.
   fence_after: 10s
   # How long pgproxy waits for a primary that was shut down cleanly before it fails over. Range: 0
   # to 24h.
@@ -371,8 +377,8 @@ failover:
   # the remaining WAL. After it, the switchover is abandoned. Range: 1s to 1h.
   stop_wait: 10s
   # How long the primary's disk can be full, read-only or hung before pgproxy fails over. It also
-  # applies to a primary that refuses every login with a system error. Range: 0 to 24h; 0 disables
-  # this kind of failover.
+  # applies to a primary that refuses every login with a system error, and to a stall of a member's
+  # `data_dir`. Range: 0 to 24h; 0 disables this kind of failover, and leaves 10s for `data_dir`.
   disk_wait: 10s
   # How long a server can be unresponsive, with idle processes, before it counts as failed. A
   # server whose processes are running or waiting for the disk or CPU is only slow, and is not

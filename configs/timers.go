@@ -1,8 +1,15 @@
 package configs
 
-import "github.com/pgproxy/pgproxy/internal/timing"
+import (
+	"slices"
 
-// Timers returns the durations of leases, absence and evidence that follow from the configuration.
+	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/proxy"
+)
+
+// Timers returns the durations of leases, absence and evidence that follow from the configuration. It leaves out
+// failover.tolerance, whose effective value is in the cluster state.
 func (c *Config) Timers() timing.Timers {
 	s := timing.Settings{
 		ProbeInterval: c.Health.Interval, ProbeTimeout: c.Health.Timeout,
@@ -23,5 +30,15 @@ func (v validator) timers() {
 	}
 	if err := timers.Check(); err != nil && valid {
 		v.warning("watchdog.heartbeat", "%v", err)
+	}
+}
+
+// tolerance checks failover.tolerance, and warns if a chosen value has no effect.
+func (v validator) tolerance() {
+	f := v.Failover
+	v.duration("failover.tolerance", f.Tolerance, 0, timing.MaxTolerance)
+	agents := v.Partial() || slices.ContainsFunc(v.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" })
+	if f.Tolerance > 0 && f.Tolerance != timing.DefaultTolerance && (f.Mode == failover.ModeExternal || f.Mode == failover.ModeManaged && !agents) {
+		v.warning("failover.tolerance", "has no effect while another tool may promote a server at any time; remove the key")
 	}
 }

@@ -17,7 +17,7 @@ watchdog:
   members: [{name: h1, address: "10.0.0.1:9000"}, {name: h2, address: "10.0.0.2:9000"}, {name: h3, address: "10.0.0.3:9000"}]
   heartbeat: 2s
 `
-	const want = "watchdog.heartbeat: an election takes 2s to 6s, in which watchdog.lease (1s) runs out, which ends the sessions on the primary; set watchdog.lease to at least 10s"
+	const want = "watchdog.heartbeat: an election takes 2s to 6s, in which watchdog.lease (1s) runs out, which interrupts the sessions on the primary; set watchdog.lease to at least 10s"
 	if f := Parse("f", []byte(file)); len(f.Faults) > 0 || !strings.Contains(f.Warnings.Error(), want) {
 		t.Errorf("got the errors %v and the warnings %v, want only the warning %q", f.Faults, f.Warnings, want)
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/patroni"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // Mode is the value of failover.mode. It determines who promotes servers.
@@ -52,6 +53,8 @@ const (
 type Config struct {
 	Mode    Mode            `yaml:"mode"`
 	Patroni *patroni.Config `yaml:"patroni"` // required by ModePatroni
+	// Tolerance is how long a host or the network may be silent without any consequence for the primary's clients.
+	Tolerance time.Duration `yaml:"tolerance"`
 	// FenceAfter is how long a member may be without a majority before its agent fences the local primary,
 	// that is, restarts it as a standby. A primary on a DRBD disk is not fenced.
 	FenceAfter  time.Duration `yaml:"fence_after"`
@@ -94,12 +97,13 @@ func (c Config) Rule() *cluster.SyncRule {
 func Default() Config {
 	return Config{
 		Mode:        ModeManaged,
+		Tolerance:   timing.DefaultTolerance,
 		FenceAfter:  10 * time.Second,
 		RestartWait: 5 * time.Second,
 		StartWait:   time.Minute,
 		PromoteWait: 30 * time.Second,
 		StopWait:    10 * time.Second,
-		DiskWait:    10 * time.Second,
+		DiskWait:    timing.DefaultDiskWait,
 		HungAfter:   3 * time.Second,
 		SlotKeep:    16 << 30,
 

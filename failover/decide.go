@@ -47,11 +47,15 @@ type Input struct {
 	// These durations are failover.restart_wait, failover.promote_wait, failover.stop_wait,
 	// failover.disk_wait, failover.hung_after and hold.drain.
 	RestartWait, PromoteWait, StopWait, DiskWait, HungAfter, Drain time.Duration
+	// Tolerance is the leader's failover.tolerance. Decisions use State.Tolerance instead.
+	Tolerance time.Duration
 }
 
 // timers returns the durations that follow from the leader's settings.
 func (in *Input) timers() timing.Timers {
-	return timing.New(timing.Settings{Lease: in.Lease, ProbeInterval: in.Interval, ProbeTimeout: in.Timeout, HungAfter: in.HungAfter, DiskWait: in.DiskWait})
+	return timing.New(timing.Settings{
+		Lease: in.Lease, ProbeInterval: in.Interval, ProbeTimeout: in.Timeout, HungAfter: in.HungAfter, DiskWait: in.DiskWait, Tolerance: in.State.Tolerance,
+	})
 }
 
 // Decision is the result of Decide.
@@ -179,6 +183,8 @@ var steps = []func(*pass){
 	assignAddresses,
 	updateOutage,
 	raiseFormat,
+	recordTolerance,
+	recordSilences,
 }
 
 // pass holds the working data of one call of Decide.

@@ -3,13 +3,14 @@ package failover
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // assignAddresses assigns each virtual IP to a member that is fit to hold it (S8). A virtual IP for writes
-// moves only if its holder is unreachable or unfit and another member is fit. If no member is fit and the
+// moves only if its holder is unreachable or unfit beyond the tolerance, and another member is fit. If no member is fit and the
 // holder is no longer a voter, the virtual IP is unassigned. A change of the leader or the loss of the
 // primary does not move it.
 func assignAddresses(p *pass) {
@@ -23,8 +24,8 @@ func assignAddresses(p *pass) {
 			continue
 		}
 		holder := a.Holder
-		why := p.whyUnfit(holder, a.Address)
-		if why == "" {
+		why := p.whyUnfitFor(holder, a.Address, p.in.timers().GiveUp(), p.patience())
+		if why == "" || p.silent(holder) {
 			continue
 		}
 		next := p.fittest(a.Address)
@@ -44,22 +45,26 @@ func (p *pass) available(member string) bool {
 }
 
 // whyUnfit returns the reason why a member should not hold a virtual IP, or "" if it is fit.
-func (p *pass) whyUnfit(member, address string) string {
-	if why := p.whyCannotHold(member, address); why != "" {
+func (p *pass) whyUnfit(member, address string) string { return p.whyUnfitFor(member, address, 0, 0) }
+
+// whyUnfitFor is like whyUnfit, but a failure of the network must have lasted for wait, and hanging writes for patience.
+func (p *pass) whyUnfitFor(member, address string, wait, patience time.Duration) string {
+	if why := p.whyCannotHold(member, address, wait); why != "" {
 		return why
 	}
-	if p.cutFromPrimary(member) {
+	if p.cutFromPrimary(member, wait) {
 		return member + " does not reach the primary"
 	}
-	if why := cluster.Reports(p.in.Reports).CannotServe(member, p.in.Now); why != "" {
+	if why := cluster.Reports(p.in.Reports).CannotServe(member, p.in.Now, patience); why != "" {
 		return member + " cannot serve: " + why
 	}
 	return ""
 }
 
 // whyCannotHold returns the reason why clients could not connect to a virtual IP if the given member held it,
-// or "" if they could. It does not consider whether the member reaches the primary.
-func (p *pass) whyCannotHold(member, address string) string {
+// or "" if they could. It does not consider whether the member reaches the primary. A failure of the network
+// must have lasted for wait.
+func (p *pass) whyCannotHold(member, address string, wait time.Duration) string {
 	if member == "" {
 		return "it had no holder"
 	}
@@ -78,9 +83,9 @@ func (p *pass) whyCannotHold(member, address string) string {
 		return member + " is stopping"
 	case l == nil:
 		return member + " has no such address in its configuration"
-	case !l.Carrier:
+	case !l.Carrier && l.Offline >= wait:
 		return member + " has no carrier on its interface"
-	case !l.Gateway && p.anyGatewayReached(address):
+	case !l.Gateway && l.Offline >= wait && p.anyGatewayReached(address):
 		return member + " does not reach its gateway"
 	case r.Fault != "":
 		return member + " cannot serve: " + r.Fault
@@ -90,7 +95,7 @@ func (p *pass) whyCannotHold(member, address string) string {
 		return member + " cannot add the virtual IP to its interface"
 	}
 	if a := p.state.Address(address); a != nil && a.Holder == member {
-		if since, why := cluster.Reports(p.in.Reports).Unreached(*a, p.in.Now); why != nil && p.in.Now.Sub(since) >= timing.OutageAfter {
+		if since, why := cluster.Reports(p.in.Reports).Unreached(*a, p.in.Now); why != nil && p.in.Now.Sub(since) >= max(timing.OutageAfter, wait) {
 			return why.Sentence() // the move of a virtual IP stores its reason as text
 		}
 	}
@@ -124,7 +129,7 @@ func (p *pass) anyGatewayReached(address string) bool {
 // The majority must have received responses during the period in which this member received none. Otherwise
 // the probes may merely be out of step: after a restart of the primary this member may not have probed it
 // yet, and after a crash the others may not have.
-func (p *pass) cutFromPrimary(member string) bool {
+func (p *pass) cutFromPrimary(member string, wait time.Duration) bool {
 	b := p.state.Backend(p.state.Primary)
 	if b == nil || b.Status != cluster.StatusUp || p.timeInStatus(b) < p.in.timers().ProbeExpiry() {
 		return false
@@ -140,7 +145,7 @@ func (p *pass) cutFromPrimary(member string) bool {
 	reported := own.at.Add(own.Age)
 	began, last := reported.Add(-own.Evidence.Unacknowledged), reported
 	// Require a lasting silence, so that a single lost packet does not move a virtual IP.
-	enough := own.Evidence.Unacknowledged >= p.in.timers().PathLost()
+	enough := own.Evidence.Unacknowledged >= max(p.in.timers().PathLost(), wait)
 	if own.Refused {
 		began, last = reported.Add(-own.Evidence.Unanswered), own.at
 		enough = own.Failures > p.in.Retries

@@ -53,6 +53,7 @@ type evidence struct {
 	agentSilent     time.Duration // time since the agent's last report; 0 if it is reachable or not a voter
 	leftBehind      bool          // a takeover has continued without the agent's member, which has not returned
 	agentNotSeenYet bool          // the leader is so new that the agent may not have reported to it yet
+	awake           time.Duration // time since the agent may last have been paused
 	local           *cluster.Local
 	inspectionAge   time.Duration // time since the agent's last inspection
 	runningFor      time.Duration // how long the agent has been reporting a running postmaster to this leader
@@ -166,10 +167,12 @@ func refusedByTwo(e *evidence) finding {
 // voters, and no member or standby has heard from the server meanwhile. If a member runs on that host, it
 // must have stopped reporting too, and the cluster must have at least three voters.
 func hostLost(e *evidence) finding {
-	if e.agent != "" && (e.agentSilent == 0 || e.voters < 3) {
+	if e.agent != "" && (e.agentSilent == 0 || e.agentSilent < e.timers.GiveUp() || e.voters < 3) {
 		return finding{}
 	}
-	wait := e.timers.HostLost(e.agent != "")
+	// A member that was gone long before confirms nothing about the length of this silence.
+	longGone := e.timers.GiveUp() > 0 && e.agentSilent >= e.timers.GiveUp()+timing.ReturnMargin
+	wait := e.timers.HostLost(e.agent != "" && !longGone)
 	cut := e.members(func(l *memberView) bool {
 		// A member of an older release cannot distinguish an unresponsive host from an unresponsive server.
 		return l.unacknowledged >= wait || l.olderRelease && !l.answers && !l.refused && l.unanswered >= wait
@@ -186,7 +189,7 @@ func hostLost(e *evidence) finding {
 // postmasterStopped returns verdictHung for a server if a signal such as SIGSTOP has suspended its postmaster
 // for hung_after. No login can succeed, even if existing sessions still work.
 func postmasterStopped(e *evidence) finding {
-	if e.local == nil || e.local.Processes == nil || e.local.Processes.Frozen < e.timers.HungAfter() {
+	if e.local == nil || e.local.Processes == nil || min(e.local.Processes.Frozen, e.awake) < e.timers.HungAfter() {
 		return finding{}
 	}
 	return finding{verdictHung, &cause.Cause{Code: cause.Suspended, Duration: round(e.local.Processes.Frozen)}}
@@ -196,7 +199,7 @@ func postmasterStopped(e *evidence) finding {
 // because of a firewall or a change of listen_addresses.
 func cutOff(e *evidence) finding {
 	cut := e.members(func(l *memberView) bool {
-		return !l.answers && (l.refused && l.unanswered >= e.timers.HungAfter() && l.probeAge < e.runningFor || l.unacknowledged >= e.timers.HungAfter())
+		return !l.answers && (l.refused && l.unanswered >= e.timers.HungAfter() && l.probeAge < e.runningFor || l.unacknowledged >= e.timers.Tolerating(e.timers.HungAfter()))
 	})
 	if !e.majority(len(cut)) || e.answeredWithin(e.timers.HungAfter()) || e.local == nil || e.runningFor < e.timers.HungAfter() {
 		return finding{} // a server that has just started may not have been probed yet
@@ -223,7 +226,7 @@ func unansweredProbe(e *evidence) finding {
 			return finding{}
 		}
 		// A healthy process wakes up as soon as it receives a query, so one that stays idle is hung.
-		if l.Processes.Idle >= e.timers.HungAfter() {
+		if min(l.Processes.Idle, e.awake) >= e.timers.HungAfter() {
 			return unresponsive(verdictHung, cause.HungIdle)
 		}
 		return unresponsive(verdictSlow, cause.SlowBusy)
@@ -253,7 +256,7 @@ func (e *evidence) hostFrozen(silence time.Duration) bool {
 	// A primary must also have stopped sending to its standbys. If they still hear from it, the server may
 	// just be slow while the pgproxy on its host has died.
 	unheard := !e.primary || e.sinceWALMessage != forever && e.sinceWALMessage-e.sinceStandbyResponse >= e.timers.HungAfter()
-	return silence >= wait && e.agentSilent >= e.timers.HungAfter() && unheard && e.majority(len(kernels))
+	return silence >= wait && e.agentSilent >= e.timers.Tolerating(e.timers.HungAfter()) && unheard && e.majority(len(kernels))
 }
 
 // unansweredLogin judges a server whose existing sessions work but whose new logins get no response. A server

@@ -50,7 +50,7 @@ func (p *pass) diskHangs(old *cluster.Backend) bool {
 	if p.state.OnDisk(old.Name) {
 		return false
 	}
-	return l != nil && old.Name == p.state.Primary && p.in.timers().DiskWait() > 0 && l.DiskHangs >= p.in.timers().DiskWait()
+	return l != nil && old.Name == p.state.Primary && p.in.timers().DiskWait() > 0 && l.DiskHangs >= p.in.timers().DiskHangs()
 }
 
 // sinceRestartAllowed returns the time since a failover was aborted in order to let the lost primary's agent

@@ -24,19 +24,20 @@ type writeGap struct {
 	began    time.Time    // when the failure was first seen
 	cause    *cause.Cause // nil if unknown
 	sqlState string
+	silent   bool // a silence could explain the failure
 }
 
 // recordOutageStart records in the State that clients have been unable to write for timing.OutageAfter. It
 // relies on the members' write probes and on the availability of the virtual IPs, even if the cause is
 // unknown. It runs early in Decide, because a step that ends the outage also removes the evidence of its
-// cause.
+// cause. It waits longer if the cause may be a tolerated silence.
 func recordOutageStart(p *pass) {
 	if p.state.Format < cluster.Release101 || p.state.LastPrimary() == "" || p.state.Outage != nil {
 		return
 	}
 	if g, found := p.gapWithoutLeader(); found {
 		p.proposeOutage(g)
-	} else if g, failing, _ := p.writeStatus(); failing && p.in.Now.Sub(g.began) >= timing.OutageAfter {
+	} else if g, failing, _ := p.writeStatus(); failing && p.in.Now.Sub(g.began) >= timing.OutageAfter && (!g.silent || p.in.Now.Sub(g.began) >= p.patience()) {
 		p.proposeOutage(g)
 	}
 }
@@ -110,7 +111,10 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 		// Decide assigns it.
 		if why != nil && (a.Holder != "" || p.fittest(a.Address) == "") {
 			since = later(since, p.in.Since)
-			return writeGap{worked: since, began: since, cause: &cause.Cause{Code: cause.AddressUnavailable, Address: a.Address, Inner: why}}, true
+			return writeGap{
+				worked: since, began: since, cause: &cause.Cause{Code: cause.AddressUnavailable, Address: a.Address, Inner: why},
+				silent: p.silent(a.Holder) || why.Is(cause.AddressUnreached),
+			}, true
 		}
 	}
 	r := p.in.Reports[a.Holder]
@@ -118,7 +122,7 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 	if f == nil {
 		return writeGap{}, false
 	}
-	g = writeGap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState}
+	g = writeGap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState, silent: f.Silent() && p.state.UpPrimary() != nil}
 	// The member's writes may have been failing before it got the virtual IP, when the clients of that
 	// address were not using it. Count at most timing.OutageAfter of that earlier time.
 	if got := a.Since.Add(-timing.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) {
@@ -143,6 +147,8 @@ func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
 	for _, r := range p.in.Reports {
 		switch o := r.Outcome; {
 		case r.Witness:
+		case p.awakeFor(r.Member) <= p.in.Now.Sub(p.in.Since): // the member has kept its clients
+			return writeGap{}, false
 		case o == nil || o.Failure == nil || o.Failure.Ended > 0 && r.At.Add(-o.Failure.Ended).Before(p.in.Since):
 			return writeGap{}, false
 		default:

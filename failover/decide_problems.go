@@ -28,6 +28,9 @@ func updateProblems(p *pass) {
 	if p.state.Format < cluster.Release020 {
 		return
 	}
+	if slices.ContainsFunc(p.in.Voters, p.settling) {
+		return // a silence makes servers look slow or stalled
+	}
 	for _, b := range p.activeBackends() {
 		found := p.problems(b)
 		if p.state.Format < cluster.Release100 { // earlier releases store only one problem for each backend
@@ -165,7 +168,7 @@ func reportStuckRebuilds(p *pass) {
 			continue
 		}
 		why := b.Recovery.Failed
-		if b.Agent != "" && p.in.agentGone(b.Agent) {
+		if b.Agent != "" && p.in.agentGone(b.Agent) && !p.silent(b.Agent) {
 			why = "the agent on its host does not report"
 		}
 		now := cluster.Problem{Kind: cluster.ProblemRecoveryWaits, Backend: b.Name, Detail: why}

@@ -35,6 +35,8 @@ func manageSyncStandbys(p *pass) {
 	chosen := p.chooseSyncStandbys(*rule, l)
 	switch {
 	case !chosen.Is(g) && g != nil && g.InForce && p.aboutToBeReplaced(primary):
+	case !chosen.Is(g) && g != nil && g.InForce && len(l.Stalled) > 0 && len(l.Followers) == 0 && p.settling(primary.Agent):
+		// All standbys seem stalled after a silence of the primary's own host, until TCP retransmits.
 	case !chosen.Is(g):
 		c := cluster.Command{Kind: cluster.KindGuarantee, Chosen: chosen}
 		if len(chosen.Names) == 0 {

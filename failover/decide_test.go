@@ -30,7 +30,7 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 //	    Calls Decide, prints its commands and applies them. With elected, the leader is new and has no earlier reports.
 //	    It has led for MS milliseconds.
 //	    With pair, only m1 and m2 are voters, and with five, m4 and m5 are too. other-site and standbys=N complete
-//	    synchronous. With configure, the leader adopts the virtual IPs in the reports.
+//	    synchronous. With configure, the leader adopts the virtual IPs in the reports. tolerance=SECONDS stays in effect.
 //
 // After each decide, a second call with the same reports must produce no command.
 //
@@ -135,6 +135,9 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 	if d.MaybeScanArgs(t, "interval", &interval) {
 		in.Interval = time.Duration(interval) * time.Second
 	}
+	tolerance := int(s.state.Tolerance / time.Second)
+	d.MaybeScanArgs(t, "tolerance", &tolerance)
+	in.Tolerance = time.Duration(tolerance) * time.Second
 	var after int
 	if d.MaybeScanArgs(t, "after", &after) {
 		s.now = s.now.Add(time.Duration(after) * time.Second)

@@ -27,10 +27,13 @@ func (p *pass) whyUnusable(old *cluster.Backend) *cause.Cause {
 	if why := p.whyCannotWrite(old, p.in.timers().DiskWait()); why != nil && p.in.timers().DiskWait() > 0 {
 		return &cause.Cause{Code: cause.CannotWrite, Inner: why}
 	}
+	if slices.ContainsFunc(p.in.Voters, p.silent) {
+		return nil // the silent member may be the agent, or the only one that reaches the primary
+	}
 	if p.awaitsStandbyWithoutAgent(old) {
 		return &cause.Cause{Code: cause.CannotWrite, Inner: &cause.Cause{Code: cause.NoAgentForStandby}}
 	}
-	if cut := p.cutFromClients(old, p.evidence(old, nil).timers.HungAfter()); cut != nil {
+	if cut := p.cutFromClients(old, p.in.timers().Tolerating(p.evidence(old, nil).timers.HungAfter())); cut != nil {
 		return &cause.Cause{Code: cause.Unreachable, Members: cut}
 	}
 	return nil
@@ -46,11 +49,15 @@ func (p *pass) whyCannotWrite(old *cluster.Backend, wait time.Duration) (why *ca
 		l = &cluster.Local{}
 	}
 	var began time.Time
+	hangs := wait
+	if wait > 0 {
+		hangs = p.in.timers().DiskHangs()
+	}
 	for _, m := range p.members() {
 		r := p.in.Reports[m]
 		f := r.Outcome.Failing()
 		if f != nil && p.available(m) && f.Backend == old.Name && f.Timeline == p.state.Timeline && f.Probed >= wait &&
-			p.showsFailingStorage(l, f) && (f.Storage || !f.Hangs || max(min(l.WALStalled, f.Stuck), l.WriteHangs) >= wait) {
+			p.showsFailingStorage(l, f) && (f.Storage || !f.Hangs || max(min(l.WALStalled, f.Stuck), l.WriteHangs) >= hangs) {
 			why, began = storageCause(l, f), later(began, r.At.Add(-max(wait, time.Second)))
 		}
 	}
@@ -159,7 +166,7 @@ func (p *pass) membersCutFrom(old *cluster.Backend, wait time.Duration) (cut []s
 		case len(addresses) == 0 && m == old.Agent && e.majority(len(failing)):
 			// Skip the member on the primary's own host. If a majority cannot reach that host, the clients'
 			// load balancer probably cannot either.
-		case len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a cluster.Address) bool { return p.whyCannotHold(m, a.Address) == "" }):
+		case len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a cluster.Address) bool { return p.whyCannotHold(m, a.Address, 0) == "" }):
 		case !slices.Contains(failing, m):
 			return nil
 		default:

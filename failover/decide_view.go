@@ -85,6 +85,10 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 	} else {
 		// Another tool handles the failover and may already have performed it, so failed probes are enough.
 		l.down = len(l.failed) >= p.majority() && (failures > p.in.Retries || refused >= 2)
+		if l.down && refused == 0 {
+			e := p.evidence(b, l.probes)
+			l.down = e.majority(len(e.members(func(v *memberView) bool { return v.unanswered >= e.timers.GiveUp() })))
+		}
 	}
 	switch {
 	case l.down || ready == nil && alive == nil:
@@ -109,9 +113,15 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 		sinceWALMessage: p.sinceLastWALMessage(b), sinceStandbyResponse: p.sinceStandbysResponded(b), primary: b.Name == p.in.State.Primary, agent: b.Agent, local: p.agentReport(b),
 	}
 	if p.voter(b.Agent) && !p.in.present(b.Agent) {
-		e.agentSilent = p.in.Now.Sub(p.lastReport(b.Agent))
+		e.agentSilent = p.absence(b.Agent)
 	}
-	e.leftBehind = p.leftBehind(b)
+	if e.leftBehind, e.awake = p.leftBehind(b), forever; p.settling(b.Agent) {
+		e.awake = p.awakeFor(b.Agent)
+	}
+	// Waiting for a standby would block reads and commits. A server that is already down has had its time.
+	if !e.primary || e.leftBehind || b.Status == cluster.StatusDown {
+		e.timers = e.timers.WithTolerance(0)
+	}
 	_, met := p.in.Reports[b.Agent]
 	e.agentNotSeenYet = !met && p.voter(b.Agent) && p.in.Now.Sub(p.in.Since) < e.timers.FirstAgentReport()
 	if b.Name == p.in.State.Primary && !p.in.Known.Promoted.IsZero() {

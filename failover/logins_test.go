@@ -10,7 +10,7 @@ import (
 // TestLoginTurns checks that the members take turns testing a login every ten seconds, and that the next
 // member tries early if a login gets no response.
 func TestLoginTurns(t *testing.T) {
-	in := Input{Now: testStart, Since: testStart.Add(-time.Hour), Interval: time.Second, Voters: []string{"m3", "m1", "m2"}}
+	in := Input{State: new(cluster.State), Now: testStart, Since: testStart.Add(-time.Hour), Interval: time.Second, Voters: []string{"m3", "m1", "m2"}}
 	b := &cluster.Backend{Name: "h1", Status: cluster.StatusUp}
 	waits := map[string]bool{}
 	last := loginTurn{}

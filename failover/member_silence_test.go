@@ -23,7 +23,7 @@ func TestSilenceIsMeasuredInLeases(t *testing.T) {
 		{200 * time.Millisecond, 600 * time.Millisecond, true},
 	} {
 		in := Input{
-			Now: testStart, Since: testStart.Add(-time.Minute), Lease: tt.lease,
+			Now: testStart, Since: testStart.Add(-time.Minute), Lease: tt.lease, State: new(cluster.State),
 			Reports: map[string]cluster.Reported{"m2": {At: testStart.Add(-tt.silent)}},
 		}
 		if got := in.present("m2"); got != tt.want {

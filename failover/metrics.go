@@ -3,6 +3,7 @@ package failover
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -14,8 +15,9 @@ const kindExternal = "external"
 
 // metrics holds the Prometheus metrics of this package.
 type metrics struct {
-	failovers *prometheus.CounterVec
-	trouble   *prometheus.GaugeVec
+	failovers                *prometheus.CounterVec
+	trouble                  *prometheus.GaugeVec
+	silences, silenceSeconds *prometheus.CounterVec
 }
 
 func newMetrics(reg prometheus.Registerer) (*metrics, error) {
@@ -25,8 +27,14 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	}, []string{"kind"}), trouble: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Namespace: "pgproxy", Name: "backend_trouble",
 		Help: "1 if the backend has a problem (for example, it is slow, does not stream or refuses the monitor role), or is a primary that is down or has an outage; otherwise 0.",
-	}, []string{"backend"})}
-	if err := errors.Join(reg.Register(m.failovers), reg.Register(m.trouble)); err != nil {
+	}, []string{"backend"}), silences: prometheus.NewCounterVec(prometheus.CounterOpts{
+		Namespace: "pgproxy", Name: "tolerated_silences_total",
+		Help: "Number of tolerated silences of each member, by kind: contact, interface or disk.",
+	}, []string{"member", "kind"}), silenceSeconds: prometheus.NewCounterVec(prometheus.CounterOpts{
+		Namespace: "pgproxy", Name: "tolerated_silence_seconds_total",
+		Help: "Total duration of the tolerated silences of each member, by kind.",
+	}, []string{"member", "kind"})}
+	if err := errors.Join(reg.Register(m.failovers), reg.Register(m.trouble), reg.Register(m.silences), reg.Register(m.silenceSeconds)); err != nil {
 		return nil, fmt.Errorf("register metrics of failover: %w", err)
 	}
 	for _, kind := range []string{kindExternal, cluster.Failover.String(), cluster.Switchover.String()} {
@@ -44,6 +52,16 @@ func (m *metrics) observe(s *cluster.State) {
 			value = 1
 		}
 		m.trouble.WithLabelValues(b.Name).Set(value)
+	}
+}
+
+// countSilences counts the silences that are new in the State now, unless they were recorded before the given start.
+func (m *metrics) countSilences(before, now *cluster.State, start time.Time) {
+	for _, s := range now.Silences {
+		if s.At.After(start) && !before.HasSilence(s) {
+			m.silences.WithLabelValues(s.Member, string(s.Kind)).Inc()
+			m.silenceSeconds.WithLabelValues(s.Member, string(s.Kind)).Add(s.For.Seconds())
+		}
 	}
 }
 

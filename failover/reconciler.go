@@ -140,6 +140,7 @@ func (r *Reconciler) Run(ctx context.Context) error {
 // State.
 func (r *Reconciler) learn() {
 	if now := r.watchdog.State(); now != r.last {
+		r.metrics.countSilences(r.last, now, r.began)
 		r.known, r.last = r.known.Learn(r.last, now, time.Now()), now
 		r.metrics.observe(now)
 	}
@@ -190,7 +191,7 @@ func (in *Input) recheckAfter(d Decision) time.Duration {
 		return tick
 	}
 	for _, r := range in.Reports {
-		if r.Outcome.Failing() != nil || len(r.Unreached) > 0 {
+		if r.Outcome.Failing() != nil || len(r.Unreached) > 0 || len(r.Silences) > 0 {
 			return tick
 		}
 	}
@@ -222,7 +223,7 @@ func (r *Reconciler) input(since time.Time) Input {
 		Backends: settings.Backends, HostsEpoch: settings.HostsEpoch, Config: settings.Config, Rule: cfg.Rule(), LogicalSlots: cfg.LogicalSlots,
 		Mode: cfg.Mode, Retries: settings.Retries, Interval: settings.Interval, Timeout: settings.Timeout, Lease: settings.Lease,
 		StartWait: cfg.StartWait, RestartWait: cfg.RestartWait, PromoteWait: cfg.PromoteWait,
-		StopWait: cfg.StopWait, DiskWait: cfg.DiskWait, HungAfter: cfg.HungAfter, Drain: settings.Drain,
+		StopWait: cfg.StopWait, DiskWait: cfg.DiskWait, HungAfter: cfg.HungAfter, Drain: settings.Drain, Tolerance: cfg.Tolerance,
 	}
 	if o := in.State.Operation; o.BarrierBegun() {
 		in.BarrierPassed, _ = r.watchdog.BarrierPassed(o)
@@ -284,7 +285,7 @@ func logLevel(c cluster.Command) slog.Level {
 		cluster.KindRecover, cluster.KindRecovered, cluster.KindSetFailover, cluster.KindFormat, cluster.KindPause, cluster.KindLoss, cluster.KindFault,
 		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys, cluster.KindResumeStrict, cluster.KindHost,
 		cluster.KindCatchUp, cluster.KindSites, cluster.KindOutbox, cluster.KindMarks,
-		cluster.KindClaim, cluster.KindShare, cluster.KindReversed, cluster.KindLogical, cluster.KindForgetSlots:
+		cluster.KindClaim, cluster.KindShare, cluster.KindReversed, cluster.KindLogical, cluster.KindForgetSlots, cluster.KindTolerance, cluster.KindSilences:
 	case cluster.KindRestart, cluster.KindRestartStandby:
 		if c.Off && c.Reason != "" {
 			return slog.LevelWarn

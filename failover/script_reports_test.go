@@ -80,6 +80,8 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 			switch word {
 			case "down":
 				l.Carrier = false
+			case "long-down":
+				l.Carrier, l.Offline = false, time.Minute
 			case "no-gateway":
 				l.Gateway = false
 			case "missing":
@@ -109,6 +111,9 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 	case "unreached":
 		a := s.state.Address(w[1])
 		r.Unreached = append(r.Unreached, cluster.Unreached{Address: a.Address, Holder: a.Holder, For: seconds(t, w[2])})
+	case "returned": // the member's lease returned this many seconds ago, after a silence of 8 s
+		silence := cluster.Silence{Member: r.Member, ID: 1, Kind: cluster.SilenceContact, For: 8 * time.Second}
+		r.Silences = []cluster.ReportedSilence{{Silence: silence, Ago: seconds(t, w[1])}}
 	case "managed":
 		r.Managed = true
 	case "witness":

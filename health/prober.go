@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -274,6 +275,7 @@ func (p *prober) observation(a outcome) cluster.Observation {
 		o.Alive, o.StartsOrStops = true, startingOrStopping(a.err)
 	default:
 		o.Failures, o.Refused = p.last.obs.Failures+1, refused(a.err)
+		o.FailingSince = cmp.Or(p.last.obs.FailingSince, a.started)
 	}
 	return o
 }

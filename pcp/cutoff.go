@@ -13,7 +13,7 @@ import (
 
 // CutOffAfter is how long a member must have been without a lease from the leader before it reports that it
 // has lost contact with the majority. It is longer than a normal leader election, so that an election does
-// not trigger the report.
+// not trigger the report. failover.tolerance can prolong it; see Deps.HasMajority.
 const CutOffAfter = timing.CutOffAfter
 
 // takeoverHint tells the operator of a member without a majority how to continue.
@@ -74,11 +74,16 @@ func (c *CutOff) Describe() (condition, explanation string) {
 	return noMajority, explanation
 }
 
-// cutOff reports whether this member has lost contact with the majority. It returns the details if the
-// member's lease expired at least CutOffAfter ago, and nil otherwise.
+// HasMajority reports whether this member has a lease, or has lacked one for no longer than an election or a tolerated
+// silence explains.
+func (d *Deps) HasMajority() bool {
+	return time.Since(d.LeaseEnd()) < d.Timers.WithTolerance(d.Cluster.State().Tolerance).NoMajority()
+}
+
+// cutOff returns the details if this member has lost contact with the majority, and nil otherwise.
 func (d *Deps) cutOff() *CutOff {
 	since := d.LeaseEnd()
-	if time.Since(since) < CutOffAfter {
+	if d.HasMajority() {
 		return nil
 	}
 	c := &CutOff{Member: d.Member, Since: since, Primary: d.Cluster.State().Primary, New: d.Cluster.State().Epoch == 0, Fault: d.fault()}

@@ -44,7 +44,7 @@ func (d *Deps) failure() *cluster.Failure {
 	if d.Outcome == nil {
 		return nil
 	}
-	if f := d.Outcome().Failing(); f != nil && f.Began >= timing.OutageAfter {
+	if f := d.Outcome().Failing(); f != nil && f.Began >= timing.OutageAfter && (!f.Silent() || f.Began >= d.Cluster.State().Timers().GiveUp()) {
 		return f
 	}
 	return nil
@@ -52,7 +52,7 @@ func (d *Deps) failure() *cluster.Failure {
 
 // WritesAvailable reports whether clients can write, as far as this member knows.
 func (d *Deps) WritesAvailable() bool {
-	return diagnosis.WritesAvailable(d.Cluster.State()) && d.failure() == nil && time.Since(d.LeaseEnd()) < CutOffAfter
+	return diagnosis.WritesAvailable(d.Cluster.State()) && d.failure() == nil && d.HasMajority()
 }
 
 // ServesOnlyReads reports whether the cluster is meant to have no primary, and has a standby that is up.
@@ -75,7 +75,7 @@ func (d *Deps) OwnFault(ctx context.Context) error {
 		// Ignore the error. If the leader does not respond, this member has no lease either, and that is
 		// reported separately.
 		reports, _ := d.Reports(ctx)
-		why = cluster.Reports(reports).CannotServe(d.Member, time.Now())
+		why = cluster.Reports(reports).CannotServe(d.Member, time.Now(), d.Cluster.State().Timers().GiveUp())
 	}
 	if why == "" {
 		return nil

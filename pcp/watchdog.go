@@ -174,6 +174,8 @@ type MemberStatus struct {
 	Address string
 	Witness bool
 	State   string // same values as Member.State
+	// Tolerated is true if the member is lost, but the leader still waits for it.
+	Tolerated bool
 }
 
 // derivedByOlderClients lists the kinds that Watchdog.Problems omits. The status command of earlier releases derives

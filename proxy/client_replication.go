@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/admission"
+	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
@@ -52,8 +53,8 @@ func (u *Upstream) serveReplication(ctx context.Context, c *client) error {
 
 	var up sync.WaitGroup
 	up.Go(func() {
-		if _, err := io.Copy(serverConn.Conn, c.conn); errors.Is(err, pool.ErrNoLease) {
-			// The lease on the primary has expired. Abort the connection, so that the server's remaining
+		if _, err := io.Copy(serverConn.Conn, replicationInput{ctx, c, serverConn.Term}); errors.Is(err, pool.ErrNoLease) {
+			// The lease on the primary has expired for good, or the client has left meanwhile. Abort the connection, so that the server's remaining
 			// output is not forwarded to the client.
 			_ = pool.Abandon(serverConn.Raw)
 		}
@@ -66,6 +67,24 @@ func (u *Upstream) serveReplication(ctx context.Context, c *client) error {
 	return err
 }
 
+// replicationInput reads from a replication client. It holds the input back while the term is suspended, and discards it
+// if the client has left by the end of that wait.
+type replicationInput struct {
+	ctx    context.Context
+	client *client
+	term   *pool.PrimaryTerm
+}
+
+func (in replicationInput) Read(b []byte) (int, error) {
+	n, err := in.client.conn.Read(b)
+	if n > 0 && !in.term.Valid() {
+		if in.term.Await(in.ctx); departure.HungUp(in.client) {
+			return 0, pool.ErrNoLease
+		}
+	}
+	return n, err
+}
+
 // acquireDedicated opens a server connection for a replication client. It connects to a standby if the client
 // is read-only, and otherwise to the primary.
 func (u *Upstream) acquireDedicated(ctx context.Context, c *client) (*pool.LeasedConn, error) {
@@ -76,6 +95,7 @@ func (u *Upstream) acquireDedicated(ctx context.Context, c *client) (*pool.Lease
 		}
 		return u.cluster.Pools.Acquire(ctx, *b, c.request())
 	}
+	u.cluster.Pools.AwaitTerm(ctx)
 	state := u.cluster.State()
 	b := state.Backend(state.Primary)
 	if b == nil {

@@ -32,7 +32,10 @@ type fakeLeasedCluster struct {
 		until   time.Time
 		changed chan struct{} // closed and replaced on each change
 	}
-	nudged notify.Signal
+	// tolerant makes an expired lease suspend the connections, instead of closing them.
+	tolerant atomic.Bool
+	tenure   atomic.Uint64
+	nudged   notify.Signal
 	// afterLeft is called once, when the next call of Left has determined its result.
 	afterLeft atomic.Pointer[func()]
 }
@@ -67,6 +70,15 @@ func (st *fakeLeasedCluster) Left(backend string) time.Duration {
 	}
 	return time.Until(st.mu.until)
 }
+
+func (st *fakeLeasedCluster) Kept(backend string) time.Duration {
+	if st.tolerant.Load() {
+		return 2 * time.Hour
+	}
+	return st.Left(backend)
+}
+
+func (st *fakeLeasedCluster) Tenure() uint64 { return st.tenure.Load() }
 
 func (st *fakeLeasedCluster) nudge() { st.nudged.Set() }
 

@@ -205,8 +205,7 @@ func (s *clientSession) recheckReadOnlyServer(state *cluster.State) {
 			s.keepPromoted(sv)
 		}
 	}
-	core.SetDraining(blocked)
-	s.mu.draining = blocked
+	s.blockPrimary(blocked)
 	s.limitQueuedWait()
 	if o := drainingSwitchover(state); o != nil {
 		s.upstream.switchoverDrain.note(o.ID, s, blocked && s.prepareSwitchover(state) || s.onPrimary())

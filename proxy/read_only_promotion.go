@@ -45,10 +45,10 @@ func (s *clientSession) keepPromoted(sv *attachedConn) {
 }
 
 // awaitsLease reports whether the client's input is held back until this member gets the lease on the
-// session's promoted standby. s.mu must be held.
+// session's promoted standby, or gets it back after a suspension. s.mu must be held.
 func (s *clientSession) awaitsLease() bool {
 	sv := s.mu.servers[session.Primary]
-	return sv != nil && sv.awaitsLease
+	return sv != nil && (sv.awaitsLease || s.mu.suspension.active && sv.toPrimary() && s.mu.core.ClientOnPrimary())
 }
 
 // awaitLease rechecks the session whenever the lease or the cluster state changes, until the session stops

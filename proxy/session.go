@@ -60,6 +60,7 @@ type clientSession struct {
 		pauseTimer *time.Timer
 		held       heldState
 		departure  departureState
+		suspension suspension
 		sampleWait sampleWait
 		timer      *statementTimer // nil while log.slow is off
 		// lingerUntil is the time until which the session keeps its idle connection to the primary instead of
@@ -231,7 +232,7 @@ func (s *clientSession) noteState() {
 	switch {
 	case s.mu.core.Busy() != session.None:
 		s.state.store(stateActive)
-	case s.mu.core.RequestedSlot() == session.Primary, s.mu.core.Queued():
+	case s.mu.core.RequestedSlot() == session.Primary, s.mu.core.Queued(), s.mu.suspension.input:
 		s.state.store(stateQueued)
 	case inTransaction, s.mu.core.OnPrimary(): // a pipeline without Sync is an open implicit transaction
 		s.state.store(stateInTransaction)

@@ -387,7 +387,7 @@ func (s *clientSession) serverLost(slot session.Slot, sv *attachedConn) {
 func (s *clientSession) release(sv *attachedConn, left session.Detachment) {
 	s.flushDeferredTo(&sv.outbound)
 	sv.sock.owner.Store(nil)
-	unread := sv.unread || sv.state != writeReady || len(sv.sock.unread) > 0
+	unread := sv.unread || sv.state != writeReady || len(sv.sock.unread) > 0 || len(sv.sock.held) > 0
 	sv.sock.unread = nil
 	serverConn := sv.serverConn
 	switch {

@@ -19,7 +19,7 @@ func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
 	if !e.ReadsAllWrites() {
 		return name
 	}
-	if primary := e.cluster.Availability(); primary == upstream.PrimaryAbsent ||
+	if primary := e.cluster.Availability(); !primary.Leased() ||
 		primary == upstream.PrimaryOpen && e.cluster.LateStandbys.Has(name, e.time()) {
 		name = ""
 	}
@@ -39,6 +39,8 @@ func (e *sessionEnv) preferred(attached string, hint lb.Target) string {
 		// connection to the primary, even if the server is a standby (see read_only.go).
 		return ""
 	case r == nil || cfg.Mode == lb.ModeOff || cfg.Consistency == lb.ConsistencyPrimary:
+		return ""
+	case e.redirectTarget == "primary" && hint != lb.ToStandby && e.cluster.Availability() == upstream.PrimarySuspended:
 		return ""
 	case e.cluster.Availability() != upstream.PrimaryOpen, hint == lb.ToStandby, e.redirectTarget == "standby":
 		return e.keepOrPickStandby(r, attached)

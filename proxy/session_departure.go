@@ -36,7 +36,7 @@ func (s *clientSession) holdsInput() bool {
 	if s.mu.draining && (core.Queued() || s.mu.attaching == session.None && core.KeepsIdle() && core.Busy() == session.None && core.AwaitsServer()) {
 		return true
 	}
-	return s.io.inputBlocked && (s.addrDraining() || s.awaitsLease())
+	return s.suspendsOutput() || s.io.inputBlocked && (s.addrDraining() || s.awaitsLease())
 }
 
 // noteQueued records that the client's input waits in a queue. s.mu must be held.

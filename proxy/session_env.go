@@ -255,7 +255,7 @@ func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 // it returns the next round. While this member has no primary, another one may be accepting writes that cannot
 // be sampled, so no standby qualifies.
 func (e *sessionEnv) lastPossibleWrite(tables lb.Tables) (round uint64) {
-	if e.cluster.Availability() == upstream.PrimaryAbsent {
+	if !e.cluster.Availability().Leased() {
 		return session.InFlight
 	}
 	e.cluster.Sampler.Hurry()

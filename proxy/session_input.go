@@ -117,6 +117,9 @@ func (s *clientSession) readServer(l *eventLoop, sv *attachedConn) (again bool) 
 	n := copy(buf, k.unread)
 	r, err := k.tryRead(buf[n:])
 	if errors.Is(err, netpoll.ErrWouldBlock) {
+		if k.suspended {
+			s.suspend(k)
+		}
 		return false
 	}
 	n += r
@@ -186,9 +189,15 @@ func (s *clientSession) feed(l *eventLoop, b []byte) {
 	s.env.setTime(l.Now())
 	s.enforceLease()
 	if s.awaitsLease() {
-		s.io.inputBlocked = true
+		s.io.inputBlocked, s.mu.suspension.input = true, len(b) > 0
 		s.client.sock.keepUnread(b)
+		s.noteState()
+		s.env.setTime(0)
 		return
+	}
+	if s.mu.suspension.input {
+		s.mu.suspension.input = false
+		s.wakeAll()
 	}
 	done := s.mu.core.Client(b)
 	// If the input needs a server connection and an idle one is available, attach it and retry at once. This

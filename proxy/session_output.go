@@ -175,7 +175,9 @@ func (s *clientSession) send(p *outbound, pieces [][]byte) {
 	s.countSent(p, n)
 	p.queue = unsentBytes(p.queue, pieces, n)
 	if len(p.queue) > 0 || p.sock.hasPendingWrite() {
-		p.state = writeBlocked
+		if p.state = writeBlocked; p.sock.suspended {
+			s.suspend(p.sock)
+		}
 		return
 	}
 	s.written(p)

@@ -28,18 +28,18 @@ func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRu
 	})
 }
 
-// enforceLease drops the connection to the primary if the lease has expired, and applies a pause or
+// enforceLease suspends or drops the connection to the primary if the lease has expired, and applies a pause or
 // switchover drain. It runs before client input is processed, so that a statement is queued instead of being
 // sent to a former primary.
 //
 // The process could be suspended after this check, so the write checks the lease again. If that later check
-// fails, the statement's outcome is reported as unknown. s.mu must be held.
+// finds the term over, the statement's outcome is reported as unknown. s.mu must be held.
 func (s *clientSession) enforceLease() {
 	// Read the state first. The barrier ends both the drain and the lease, so a later state could release a
 	// queued statement to a connection that has just passed the check.
 	state := s.cluster.State()
-	if sv := s.mu.servers[session.Primary]; sv != nil && !sv.sock.leaseValid() {
-		s.serverLost(session.Primary, sv)
+	if sv := s.mu.servers[session.Primary]; sv != nil {
+		s.checkTerm(sv)
 	}
 	s.applyPrimaryBlock(state)
 }
@@ -53,11 +53,10 @@ func (s *clientSession) applyPrimaryBlock(state *cluster.State) {
 		return
 	}
 	blocked := state.PrimaryBlocked()
-	if !blocked && !s.mu.draining {
+	if !blocked && !s.mu.draining && !s.mu.suspension.active {
 		return
 	}
-	s.mu.draining = blocked
-	s.mu.core.SetDraining(blocked)
+	s.blockPrimary(blocked)
 	if s.mu.attaching == session.Primary && s.mu.core.Requests().Conn.Slot != session.Primary {
 		s.mu.cancelAttach(errRerouted)
 	}

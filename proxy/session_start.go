@@ -12,6 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -23,7 +24,7 @@ type startState struct {
 	pid        uint32
 	params     []pgwire.Parameter
 	notices    []byte
-	// duringPause is true if the session starts on a standby only because the primary is paused. The primary
+	// duringPause is true if the session starts on a standby only because the primary is paused or suspended. The primary
 	// is still up, so reads must still wait for earlier writes.
 	duringPause bool
 }
@@ -174,7 +175,9 @@ func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 			return first, err
 		}
 	}
+	suspended := u.cluster.Availability() == upstream.PrimarySuspended
 	if first, ok := s.startOnStandby(ctx); ok {
+		first.duringPause = suspended
 		return first, nil
 	}
 	serverConn, err := u.cluster.Pools.AcquirePrimaryFirst(ctx, s.client.request())

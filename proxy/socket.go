@@ -40,6 +40,10 @@ type socket struct {
 	// unread holds bytes that were read but not yet consumed by the session core. The session's lock guards
 	// it.
 	unread []byte
+	// held holds bytes from the primary that arrived while the term was suspended. Unlike unread, they have not passed
+	// the check of the lease. suspended is true if a read or write has met a suspension, which no event will end.
+	held      []byte
+	suspended bool
 
 	readReady notify.Signal // wakes a blocked Read when data arrives and the socket has no owner
 	deadline  time.Time
@@ -115,26 +119,50 @@ func (s *socket) ServedBy(worker any) bool {
 
 // leaseValid reports whether the socket may send and receive data now. A connection to the primary may do so
 // only while this member holds the lease. Other connections always may.
-func (s *socket) leaseValid() bool {
-	t := s.term.Load()
-	return t == nil || t.Valid()
-}
+func (s *socket) leaseValid() bool { return s.term.Load().Valid() }
 
 // tryRead reads the available bytes without blocking, or returns netpoll.ErrWouldBlock. Without the lease, it
-// discards data from the primary, including data that TLS buffered earlier, and returns pool.ErrNoLease.
+// returns no data from the primary, including data that TLS buffered earlier; see readHeld.
 func (s *socket) tryRead(b []byte) (n int, err error) {
 	switch {
 	case len(b) == 0:
 		return 0, netpoll.ErrWouldBlock
+	case len(s.held) > 0:
+		return s.readHeld(b)
 	case s.tls != nil:
 		n, err = s.tryReadTLS(b)
 	default:
 		n, err = s.conn.Read(b)
 	}
 	if n > 0 && !s.leaseValid() {
-		return 0, pool.ErrNoLease
+		s.held = bytes.Clone(b[:n])
+		return s.readHeld(b)
 	}
 	return n, err
+}
+
+// readHeld returns the held bytes if the lease has returned. It returns pool.ErrNoLease if the term is over, or if the
+// server has closed the connection, because its client must learn at once that its locks are gone.
+func (s *socket) readHeld(b []byte) (int, error) {
+	switch status := s.term.Load().Status(); {
+	case status == pool.TermValid:
+		n := copy(b, s.held)
+		if s.held = s.held[n:]; len(s.held) == 0 {
+			s.held = nil
+		}
+		s.conn.Again()
+		return n, nil
+	case s.waits(status) && !s.conn.Ended():
+		return 0, netpoll.ErrWouldBlock
+	}
+	return 0, pool.ErrNoLease
+}
+
+// waits reports whether the socket waits for a term with the given status, and sets s.suspended accordingly. Only an
+// owner can resume a read or write.
+func (s *socket) waits(status pool.TermStatus) bool {
+	s.suspended = status == pool.TermSuspended && s.owner.Load() != nil
+	return s.suspended
 }
 
 // tryWrite writes as much as the socket accepts without blocking.
@@ -145,15 +173,18 @@ func (s *socket) tryWrite(pieces [][]byte) (int, error) {
 	return s.tryWriteRaw(pieces)
 }
 
-// tryWriteRaw writes directly to the socket, bypassing TLS. If the peer is the primary and the lease has
-// expired, it closes the socket instead. If the socket stayed open and the lease were renewed, the session
+// tryWriteRaw writes directly to the socket, bypassing TLS. It writes nothing while the primary's term is
+// suspended, and closes the socket if that term is over. If the socket stayed open and the lease were renewed, the session
 // would wait forever for a response to data that was never sent.
 func (s *socket) tryWriteRaw(pieces [][]byte) (int, error) {
-	if !s.leaseValid() {
-		_ = pool.Abandon(s)
-		return 0, pool.ErrNoLease
+	switch status := s.term.Load().Status(); {
+	case status == pool.TermValid:
+		return s.conn.Write(pieces)
+	case s.waits(status):
+		return 0, nil
 	}
-	return s.conn.Write(pieces)
+	_ = pool.Abandon(s)
+	return 0, pool.ErrNoLease
 }
 
 // Read blocks until data arrives or the deadline passes.
@@ -198,8 +229,13 @@ func (s *socket) Close() error {
 	return err
 }
 
-// CloseWrite shuts down the sending side of the connection.
+// CloseWrite shuts down the sending side of the connection. Without the lease, it aborts a connection to the primary
+// instead, so that the kernel cannot deliver the statement of a departed client after a silence.
 func (s *socket) CloseWrite() error {
+	if !s.leaseValid() {
+		_ = pool.Abandon(s)
+		return pool.ErrNoLease
+	}
 	if s.tls != nil {
 		_ = s.tls.CloseWrite() // best effort; sends the TLS close_notify alert
 	}

@@ -72,6 +72,10 @@ func (v *fixedView) State() *cluster.State     { return v.state }
 func (v *fixedView) Left(string) time.Duration { return v.lease }
 func (*fixedView) Changed() <-chan struct{}    { return nil }
 
+// Kept treats a negative lease as one that has expired only just.
+func (v *fixedView) Kept(string) time.Duration { return v.lease.Abs() }
+func (*fixedView) Tenure() uint64              { return 0 }
+
 // TestReadsFollowThePrimaryAtOnce changes the cluster state or grants a lease, and routes a read before the routing
 // is updated. The read must not go to a primary that is down or paused, and must see the writes of one that the
 // pools already use.
@@ -87,6 +91,8 @@ func TestReadsFollowThePrimaryAtOnce(t *testing.T) {
 		"declared down": {fixedView{&open, time.Hour}, fixedView{&down, time.Hour}, "h2", false},
 		"paused":        {fixedView{&open, time.Hour}, fixedView{&paused, time.Hour}, "h2", true},
 		"declared up":   {fixedView{&down, time.Hour}, fixedView{&open, time.Hour}, "", true},
+		"suspended":     {fixedView{&open, -time.Second}, fixedView{&open, -time.Second}, "", true},
+		"given up":      {fixedView{&open, -time.Second}, fixedView{&open, 0}, "h2", false},
 		"lease granted": {fixedView{&open, 0}, fixedView{&open, time.Hour}, "", true},
 	} {
 		t.Run(name, func(t *testing.T) {

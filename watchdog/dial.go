@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pgproxy/pgproxy/internal/identity"
 )
 
@@ -87,12 +89,25 @@ func (e *wrongMemberError) Error() string {
 	return fmt.Sprintf("the member at %s is named %s", e.address, e.name)
 }
 
+// limitRetransmission makes the kernel give a Raft request up when Raft does. After a silence, it would otherwise deliver
+// the heartbeat of a leader that has stepped down, which delays the election.
+func limitRetransmission(c *net.TCPConn) {
+	if raw, err := c.SyscallConn(); err == nil { // these calls fail only if c is closed
+		_ = raw.Control(func(fd uintptr) {
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(raftTimeout.Milliseconds()))
+		})
+	}
+}
+
 // connect opens a TLS connection to one address, and verifies that it leads to the given member. If set is not
 // nil, the connection is in that set until it is closed.
 func (w *Watchdog) connect(ctx context.Context, member, address, protocol string, set *connSet) (*tls.Conn, error) {
 	conn, err := w.dialer(ctx, "tcp", address)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", member, err)
+	}
+	if tcp, ok := conn.(*net.TCPConn); ok && protocol == protocolRaft {
+		limitRetransmission(tcp)
 	}
 	if set != nil {
 		if conn = set.add(conn); conn == nil {

@@ -28,7 +28,8 @@ const ineligibleFor = 5 * time.Second
 type diskWatch struct {
 	dir     string
 	log     *slog.Logger
-	changed func() // called when writes start or stop failing
+	changed func()                   // called when writes start or stop failing
+	wrote   func(took time.Duration) // called after each successful write
 	// lastWrite is when an earlier process last wrote the Raft log, or zero if there was no log. A leader
 	// commits an entry every writeInterval, so this is roughly when that process last had a leader.
 	lastWrite  time.Time
@@ -43,7 +44,7 @@ type diskWatch struct {
 }
 
 func newDiskWatch(dir string, log *slog.Logger, changed func()) *diskWatch {
-	d := &diskWatch{dir: dir, log: log, changed: changed}
+	d := &diskWatch{dir: dir, log: log, changed: changed, wrote: func(time.Duration) {}}
 	if info, err := os.Stat(filepath.Join(dir, "raft.db")); err == nil {
 		d.lastWrite = info.ModTime()
 	}
@@ -52,14 +53,18 @@ func newDiskWatch(dir string, log *slog.Logger, changed func()) *diskWatch {
 
 // observe runs a write and records its result.
 func (d *diskWatch) observe(write func() error) error {
+	began := time.Now()
 	d.mu.Lock()
-	d.mu.began = time.Now()
+	d.mu.began = began
 	d.mu.Unlock()
 	hangs := time.AfterFunc(timing.OutageAfter, func() {
 		d.log.Error("watchdog: a write to data_dir is hanging", "data_dir", d.dir, "after", timing.OutageAfter)
 	})
 	err := write()
 	hangs.Stop()
+	if err == nil {
+		d.wrote(time.Since(began))
+	}
 
 	d.mu.Lock()
 	failedBefore := !d.mu.failed.IsZero()
@@ -90,8 +95,24 @@ func causeOf(err error) string {
 	return "see its log"
 }
 
-// DiskFault returns the reason why this member cannot store the Raft log, or "" if it can.
-func (w *Watchdog) DiskFault() string { return w.disk.fault(timing.OutageAfter) }
+// DiskFault returns the reason why this member cannot store the Raft log, or "" if it can. A write may hang for
+// Timers.DiskStall, unless the member has given up its clients meanwhile.
+func (w *Watchdog) DiskFault() string {
+	if now := time.Now(); now.Before(w.LeaseEnd()) || now.Before(w.AddressesKept()) {
+		return w.disk.fault(w.tolerant().DiskStall())
+	}
+	return w.disk.fault(timing.OutageAfter)
+}
+
+// hanging returns the age of the write in progress, or 0 if there is none.
+func (d *diskWatch) hanging() time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.mu.began.IsZero() {
+		return 0
+	}
+	return time.Since(d.mu.began)
+}
 
 // fault is like DiskFault, with the given limit for a write in progress.
 func (d *diskWatch) fault(limit time.Duration) string {

@@ -17,6 +17,7 @@ const maxSnapshot = 16 << 20
 // fsm implements raft.FSM for the cluster state. Raft calls it from a single goroutine.
 type fsm struct {
 	publish func(cluster.State)
+	skips   func() // called before a snapshot is published; may be nil
 	state   func() *cluster.State
 	fail    func(error) // makes Run return the error
 	// halted is set when a log entry or snapshot arrives that this version does not understand. No further
@@ -76,6 +77,9 @@ func (f *fsm) Restore(from io.ReadCloser) error {
 	s, err := cluster.DecodeState(data)
 	if err != nil {
 		return f.halt(fmt.Errorf("snapshot: %w", err)).err
+	}
+	if f.skips != nil {
+		f.skips()
 	}
 	f.publish(s)
 	return nil

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -16,12 +17,8 @@ import (
 const (
 	// writeTimeout limits the wait for Raft to accept a change of the membership, and a test write to data_dir.
 	writeTimeout = 2 * time.Second
-	// writeGrace is the part of Timers.LeaderWrite that is reserved for a second attempt at the leader's test write
-	// to the Raft log, in case the first attempt timed out only because the process was paused.
-	writeGrace = 500 * time.Millisecond
-	// standaloneWriteTimeout is how long one of at most two voters waits for a hung write before it logs
-	// another warning and retries.
-	standaloneWriteTimeout = time.Minute
+	// stallCheck is how often the leader looks for a hanging write of its own.
+	stallCheck = 250 * time.Millisecond
 	// writeInterval is how often the leader commits an empty entry to detect a hung disk.
 	writeInterval = 3 * time.Second
 )
@@ -43,6 +40,8 @@ type leadership struct {
 	handoverCandidate chan string
 	// wrote is true after an entry of this term has been committed and applied. Only run's goroutine uses it.
 	wrote bool
+	// failsOver is true while an entry is being committed for which answersFailure is true.
+	failsOver atomic.Bool
 	// changing keeps applyMembership from restoring a vote that leave is withdrawing.
 	changing sync.Mutex
 	// admitting keeps two guests from being admitted under one name at the same time.
@@ -144,6 +143,7 @@ func (w *Watchdog) newLeadership(n *node, over <-chan struct{}, end context.Canc
 // calls as the leader.
 func (l *leadership) run(ctx context.Context) {
 	defer l.wg.Wait()
+	l.wg.Go(func() { l.watchDisk(ctx) })
 	if !l.canWrite(ctx) {
 		return
 	}
@@ -180,60 +180,48 @@ func (l *leadership) run(ctx context.Context) {
 	}
 }
 
-// canWrite commits a test entry and reports whether the leadership can continue. If the write hangs while
-// this member is still the Raft leader, canWrite stops the member so that another one can take over.
-//
-// It tries twice, because the first timeout may only mean that the process was paused. One of at most two voters
-// keeps waiting instead. No other member could lead without it, and the failed disk may be its partner's.
-func (l *leadership) canWrite(ctx context.Context) bool {
-	ok, hangs := l.commitBarrier(ctx, l.w.timers.LeaderWrite()-writeGrace)
-	if hangs {
-		ok, hangs = l.commitBarrier(ctx, writeGrace)
+// watchDisk stops the member if its own write to the Raft log hangs for too long, so that another one can take over.
+// Heartbeats and leases need no disk, so the other members would not notice it. One of at most two voters keeps
+// waiting, because no other member could lead without it. watchDisk returns when ctx ends.
+func (l *leadership) watchDisk(ctx context.Context) {
+	w := l.w
+	// Two checks must agree, because the first may only mean that the process was paused.
+	for overdue := false; ctx.Err() == nil; sleep(ctx, stallCheck) {
+		limit := w.tolerant().DiskStall()
+		if w.leader.Load() != l || l.failsOver.Load() || w.State().Operation.BarrierBegun() {
+			limit = w.timers.LeaderWrite()
+		}
+		before := overdue
+		if overdue = w.disk.hanging() >= limit && len(w.Voters()) > 2 && l.n.leads(l.term); overdue && before {
+			w.fail(fmt.Errorf("this member is the leader and could not write to its Raft log within %v", limit))
+			return
+		}
 	}
-	for hangs && len(l.w.Voters()) <= 2 {
-		l.w.log.Warn("watchdog: a write to data_dir is hanging; waiting for the disk", "on_one_of", l.w.Voters())
-		ok, hangs = l.commitBarrier(ctx, standaloneWriteTimeout)
-	}
-	if hangs {
-		l.w.fail(fmt.Errorf("this member is the leader and could not write to its Raft log within %v", l.w.timers.LeaderWrite()))
-	}
-	return ok
 }
 
-// commitBarrier commits a raft.Barrier entry. ok is true if the leadership can continue. hangs is true if the
-// entry was not committed in time although this member is still the leader.
-func (l *leadership) commitBarrier(ctx context.Context, within time.Duration) (ok, hangs bool) {
+// canWrite commits a raft.Barrier entry, however long that takes, and reports whether the leadership can continue.
+func (l *leadership) canWrite(ctx context.Context) bool {
 	done := make(chan error, 1)
 	// This goroutine is not awaited, because it blocks while the disk hangs. It ends when Raft shuts down.
-	go func() { done <- l.n.write(func() raft.Future { return l.n.raft.Barrier(within) }) }()
-	timeout := time.NewTimer(within)
-	defer timeout.Stop()
+	go func() { done <- l.n.write(func() raft.Future { return l.n.raft.Barrier(writeTimeout) }) }()
+	var err error
 	select {
 	case <-ctx.Done():
-		return false, false
-	case err := <-done:
-		switch {
-		case err == nil:
-			l.wrote = true
-			return l.n.leads(l.term), false
-		case errors.Is(err, raft.ErrLeadershipTransferInProgress):
-			if l.wrote {
-				return true, false
-			}
-			// This leader has not committed an entry yet, so it must retry. The transfer that blocks the
-			// write began in an earlier term and ends within one heartbeat timeout.
-			select {
-			case <-ctx.Done():
-				return false, false
-			case <-time.After(l.w.timers.Heartbeat()):
-				return l.commitBarrier(ctx, within)
-			}
-		case !errors.Is(err, raft.ErrEnqueueTimeout):
-			return false, false // Raft will report the lost leadership shortly
-		}
-	case <-timeout.C:
+		return false
+	case err = <-done:
 	}
-	return false, l.n.leads(l.term)
+	switch {
+	case err == nil:
+		l.wrote = true
+	case !errors.Is(err, raft.ErrLeadershipTransferInProgress) && !errors.Is(err, raft.ErrEnqueueTimeout):
+		return false // Raft will report the lost leadership shortly
+	case !l.wrote:
+		// This leader has not committed an entry yet, so it must retry. A transfer that blocks the write began in an
+		// earlier term and ends within one heartbeat timeout.
+		sleep(ctx, l.w.timers.Heartbeat())
+		return l.canWrite(ctx)
+	}
+	return l.n.leads(l.term)
 }
 
 // Leading returns the term in which this member is the leader, and the time at which it began to accept

@@ -135,7 +135,7 @@ func (w *Watchdog) report() cluster.Report {
 		r = w.deps.Report()
 	}
 	r.Member, r.Witness, r.Format, r.Epoch = w.deps.Name, w.deps.Witness, cluster.Format, epoch
-	r.MemberLinks = w.Links()
+	r.MemberLinks, r.Silences = w.Links(), w.reportedSilences()
 	keys := map[string]string{"watchdog.lease": w.timers.Lease().String()}
 	if w.config().partnerOf(w.deps.Name) != nil {
 		keys["watchdog.two_hosts"] = string(w.cfg.twoHosts())
@@ -162,6 +162,7 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked suspend.Instant) {
 		after = after.Expire()
 	}
 	after = after.Accept(g, asked.Time, s)
+	w.noteRenewal(before, after)
 	w.holder.Store(&after)
 	w.grantRequestedAt.Store(&asked)
 	known := s.Epoch >= g.Epoch

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"syscall"
 	"time"
 
@@ -32,8 +33,8 @@ func (w *Watchdog) checkLinks(ctx context.Context) {
 	epoch := time.Now()
 	w.links.run(ctx, func(ctx context.Context, k *link) {
 		for ctx.Err() == nil {
-			if err := w.pingUntilFailure(ctx, k, epoch); ctx.Err() == nil {
-				w.links.failed(k, err)
+			if err := w.pingUntilFailure(ctx, k, epoch); ctx.Err() == nil && w.links.failed(k, err) {
+				w.Nudge()
 			}
 			sleep(ctx, min(w.timers.Heartbeat(), linkTimeout/2))
 		}
@@ -69,7 +70,13 @@ func (w *Watchdog) pingUntilFailure(ctx context.Context, k *link, epoch time.Tim
 		r.Body.Close()
 		w.links.answered(k, began)
 		interval := w.links.interval(k.member)
-		sleep(ctx, interval-time.Since(epoch)%interval)
+		// Read until the next ping, in order to see at once if the member's host closes the connection.
+		if err := c.SetDeadline(time.Now().Add(interval - time.Since(epoch)%interval)); err != nil {
+			return err
+		}
+		if _, err := responses.Peek(1); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+			return err
+		}
 	}
 	return ctx.Err()
 }

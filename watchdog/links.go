@@ -2,9 +2,12 @@ package watchdog
 
 import (
 	"context"
+	"errors"
+	"io"
 	"log/slog"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -22,7 +25,8 @@ import (
 //     Requests that must not be repeated get linkTimeout to complete, because one lost packet is enough for
 //     a link to be overtaken.
 //
-// No safety rule depends on the links. They only choose the network for a message.
+// No safety rule depends on the links. They choose the network for a message, and distinguish the end of a
+// member's process from a silence.
 
 // linkTimeout is how long a link may leave a check unanswered before it counts as down.
 const linkTimeout = time.Second
@@ -42,6 +46,8 @@ type link struct {
 	waitingSince time.Time // start of the oldest unanswered check; zero if the last check was answered
 	fault        string    // reason why the last check failed
 	loggedDown   bool
+	closed       bool // the member's host has closed a connection since the last response
+	ended        bool // see cluster.MemberLink.Ended
 }
 
 // down reports whether the link has left its checks unanswered for linkTimeout.
@@ -162,9 +168,12 @@ func (ls *links) begin(k *link) time.Time {
 	return now
 }
 
-// failed records that a check has failed.
-func (ls *links) failed(k *link, err error) {
+// failed records that a check has failed, and reports whether it is the first to show that the member's process has ended.
+func (ls *links) failed(k *link, err error) (justEnded bool) {
 	ls.mu.Lock()
+	k.closed = k.closed || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	ended := k.closed && errors.Is(err, syscall.ECONNREFUSED)
+	justEnded, k.ended = ended && !k.ended, ended
 	k.fault = linkFault(err)
 	announce := k.worked && !k.loggedDown && !k.retired && k.down(time.Now())
 	k.loggedDown = k.loggedDown || announce
@@ -172,6 +181,7 @@ func (ls *links) failed(k *link, err error) {
 	if announce {
 		ls.log.Warn("watchdog: a link to a member is down", "to", k.member, "address", k.address, "err", err)
 	}
+	return justEnded
 }
 
 // answered records the response to a check that began at the given time. It aborts the connections of the
@@ -181,6 +191,7 @@ func (ls *links) answered(k *link, began time.Time) {
 	ls.mu.Lock()
 	announce := k.loggedDown
 	k.worked, k.overtaken, k.waitingSince, k.fault, k.loggedDown = true, false, time.Time{}, "", false
+	k.closed, k.ended = false, false
 	ls.mu.all = slices.DeleteFunc(ls.mu.all, func(o *link) bool {
 		if o.member != k.member {
 			return false
@@ -233,7 +244,7 @@ func (ls *links) status(own int) []cluster.MemberLink {
 	}
 	var all []cluster.MemberLink
 	for _, k := range ls.mu.all {
-		l := cluster.MemberLink{To: k.member, Address: k.address, State: cluster.LinkUp}
+		l := cluster.MemberLink{To: k.member, Address: k.address, State: cluster.LinkUp, Ended: k.ended}
 		switch {
 		case k.retired:
 			continue

@@ -65,7 +65,7 @@ func (w *Watchdog) info() (memberInfo, error) {
 		id := w.identity(n)
 		h.Cluster, h.Identity = id.Cluster, &id
 	}
-	h.Boot, h.TwoHosts, h.Timers, h.Health = w.bootID, w.cfg.twoHosts(), w.cfg.partnerTimers(), w.health()
+	h.Boot, h.TwoHosts, h.Timers, h.Health = w.bootID, w.cfg.twoHosts(), w.partnerTimers(), w.health()
 	h.Starting, h.Rivals = !w.peers.mayVote(), valueOf(&w.peers.rivals)
 	h.IdleWitness = w.deps.Witness && !time.Now().Before(w.LeaseEnd())
 	if w.Split() != "" {

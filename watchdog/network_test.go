@@ -80,11 +80,28 @@ func (n *network) cut(a, b string) {
 	n.cuts[[2]string{a, b}], n.cuts[[2]string{b, a}] = true, true
 }
 
+// cutOneWay holds back the data from one host to another.
+func (n *network) cutOneWay(from, to string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.cuts[[2]string{from, to}] = true
+}
+
 // heal restores all links and delivers the data that was held back.
 func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.cuts)
+	for _, s := range n.streams {
+		s.changed.Broadcast()
+	}
+}
+
+// healBetween restores the link between two hosts.
+func (n *network) healBetween(a, b string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.cuts[[2]string{a, b}], n.cuts[[2]string{b, a}] = false, false
 	for _, s := range n.streams {
 		s.changed.Broadcast()
 	}

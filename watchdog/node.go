@@ -149,10 +149,10 @@ func (w *Watchdog) start(n *node, in *listener) error {
 		})
 		n.network = network
 		transport = advertisingTransport{
-			candidateTransport{repeatingTransport{network}, w.disk}, raft.ServerID(n.id), func() raft.ServerAddress { return w.ownAddress(n) },
+			candidateTransport{repeatingTransport{network, n.replicates}, w.disk}, raft.ServerID(n.id), func() raft.ServerAddress { return w.ownAddress(n) },
 		}
 	}
-	f := &fsm{publish: w.publish, state: w.State, fail: w.fail}
+	f := &fsm{publish: w.publish, skips: w.revoke, state: w.State, fail: w.fail}
 	cfg := w.raftConfig(n)
 	cfg.Logger = logger
 	if n.raft, err = raft.NewRaft(cfg, f, watchedLog{n.log, w.disk}, termStore{n.store, w.fail, w.deps.DataDir, n.started}, snapshots, transport); err != nil || f.halted.Load() {
@@ -181,6 +181,16 @@ func (w *Watchdog) start(n *node, in *listener) error {
 		return w.startStandalone(n)
 	}
 	return nil
+}
+
+// replicates is like leads, for Raft's own goroutines, which can run before n.raft is set.
+func (n *node) replicates(term uint64) bool {
+	select {
+	case <-n.started:
+		return n.leads(term)
+	default:
+		return false
+	}
 }
 
 // raftConfig returns the settings for Raft. Log entries are few and small, and enough of them are kept after

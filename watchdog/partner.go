@@ -37,9 +37,14 @@ func (c *Config) twoHosts() takeover.Mode {
 	return takeover.Mode(cmp.Or(c.TwoHosts, string(takeover.Wait)))
 }
 
-// partnerTimers returns the periods that this member's file gives to watchdog.two_hosts.
-func (c *Config) partnerTimers() takeover.Timers {
-	return takeover.Timers{Wait: c.timers().PartnerSilence(), Delay: c.Fence.Delay}
+// partnerTimers returns this member's periods for watchdog.two_hosts.
+func (w *Watchdog) partnerTimers() takeover.Timers {
+	return takeover.Timers{Wait: w.timers.PartnerSilence(), Silence: w.tolerant().GiveUp(), Delay: w.cfg.Fence.Delay}
+}
+
+// TakesOver reports whether this member is one of two, and may continue without its partner by itself.
+func (w *Watchdog) TakesOver() bool {
+	return w.cfg.twoHosts() != takeover.Wait && w.config().partnerOf(w.deps.Name) != nil
 }
 
 // partnerOf returns the other member of a configuration of two members without a witness, or nil.
@@ -120,9 +125,9 @@ func (w *Watchdog) awaitPartner(ctx context.Context) *Member {
 
 // health describes this member for its partner.
 func (w *Watchdog) health() takeover.Health {
-	limit := timing.OutageAfter
+	limit := w.tolerant().DiskStall()
 	if w.cfg.twoHosts() == takeover.Fence {
-		limit = timing.PartnerPatience
+		limit = max(limit, timing.PartnerPatience)
 	}
 	if w.disk.fault(limit) == "" {
 		return takeover.Health{} // the partner needs to know about the server only after a failure
@@ -146,7 +151,7 @@ func (w *Watchdog) watchPartner(ctx context.Context) {
 	if w.cfg.twoHosts() == takeover.Wait {
 		return
 	}
-	p := &partnerWatch{w: w, rules: takeover.Watch{Timers: w.cfg.partnerTimers()}, fence: fencer{w: w}}
+	p := &partnerWatch{w: w, rules: takeover.Watch{Timers: w.partnerTimers()}, fence: fencer{w: w}}
 	defer p.fence.cancel()
 	for {
 		other := w.config().partnerOf(w.deps.Name)
@@ -202,12 +207,13 @@ func (p *partnerWatch) observe(ctx context.Context, other *Member) {
 	if responded {
 		p.boot = h.Boot
 		w.partner.mode.Store(new(cmp.Or(h.TwoHosts, takeover.Wait)))
-		if w.cfg.twoHosts() == takeover.Fence {
-			p.rules.Timers = w.cfg.partnerTimers().Agreed(h.Timers)
+		if p.rules.Timers = w.partnerTimers(); w.cfg.twoHosts() == takeover.Fence {
+			p.rules.Timers = p.rules.Agreed(h.Timers)
 		}
 	}
 	c.Ended, c.Responds, c.Listens, c.Empty, c.Health = time.Now(), responded, listens.Load(), h.Empty && !n.votes(h.ID), h.Health
 	c.Late = w.cfg.twoHosts() == takeover.Fence && c.Ended.Sub(c.Began) > discoverTimeout+maxLateness
+	c.ProcessEnded = !responded && cluster.ProcessEnded(w.Links(), p.name)
 	p.last = c
 	p.rules.Observe(c, c.Ended.Before(w.LeaseEnd()))
 	// watchIdentities handles a partner in another cluster.

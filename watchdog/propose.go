@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -73,11 +74,21 @@ func (w *Watchdog) ProposeLeading(ctx context.Context, c cluster.Command) (clust
 	if l == nil {
 		return cluster.State{}, fmt.Errorf("propose %s: %w", c.Kind, ErrNotLeader)
 	}
+	if answersFailure(c, w.State()) {
+		l.failsOver.Store(true)
+		defer l.failsOver.Store(false)
+	}
 	answer, err := l.propose(ctx, proposeRequest{Command: data})
 	if err != nil {
 		return cluster.State{}, fmt.Errorf("propose %s: %w", c.Kind, err)
 	}
 	return *answer.state, nil
+}
+
+// answersFailure reports whether c is a step toward replacing a failed primary, or the holder of a virtual IP.
+func answersFailure(c cluster.Command, s *cluster.State) bool {
+	return slices.Contains([]cluster.Kind{cluster.KindBegin, cluster.KindAdoptPrimary, cluster.KindClearPrimary, cluster.KindHold}, c.Kind) ||
+		c.Kind == cluster.KindOutage && !c.Off || c.Kind == cluster.KindSetStatus && c.Backend == s.Primary
 }
 
 // waitEpoch waits until this member has applied a cluster state with at least the given epoch.

@@ -1,12 +1,15 @@
 package watchdog
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
 // Status describes the members as the leader sees them, or as this member sees them if the leader is
@@ -29,6 +32,8 @@ type MemberStatus struct {
 	Address string      `json:"address"`
 	State   MemberState `json:"state"`
 	Witness bool        `json:"witness,omitempty"`
+	// Tolerated is true if the member is lost, but the leader still waits for it because of failover.tolerance.
+	Tolerated bool `json:"tolerated,omitempty"`
 }
 
 // MemberState is the state of a member as shown to operators.
@@ -65,7 +70,7 @@ func (w *Watchdog) Status(ctx context.Context) Status {
 
 func (l *leadership) status() Status {
 	now := time.Now()
-	return l.w.status(l.n, l.w.deps.Name, func(id string) MemberState {
+	s := l.w.status(l.n, l.w.deps.Name, func(id string) MemberState {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		h := l.mu.members[l.w.memberOf(id)]
@@ -74,6 +79,12 @@ func (l *leadership) status() Status {
 		}
 		return StateFollower
 	})
+	reports := cluster.Reports(l.reports())
+	for i := range s.Members {
+		m := &s.Members[i]
+		m.Tolerated = m.State == StateLost && now.Sub(cmp.Or(reports[m.Name].At, l.since)) < l.w.tolerant().GiveUp() && !reports.ProcessEnded(m.Name, now)
+	}
+	return s
 }
 
 // status builds a Status from the servers in the Raft configuration and the members that appear only in the

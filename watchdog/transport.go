@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -165,7 +166,17 @@ const raftPoolSize = 3
 // repeatingTransport immediately repeats a Raft request whose connection this member has aborted, because its
 // link was overtaken. Raft would wait before each new attempt, and the leader would step down meanwhile. Raft
 // tolerates requests that arrive twice.
-type repeatingTransport struct{ *raft.NetworkTransport }
+type repeatingTransport struct {
+	*raft.NetworkTransport
+	leads func(term uint64) bool
+}
+
+// Raft doubles its pause after each failure to replicate, up to 10 s, and a member that lacks an entry gets no lease. A
+// request to a silent member is therefore repeated every replicationPause, and fails only after replicationPatience.
+const (
+	replicationPause    = 100 * time.Millisecond
+	replicationPatience = 2 * time.Second
+)
 
 // repeatIfAborted calls send, and calls it again as long as it finds aborted connections in Raft's pool.
 func repeatIfAborted(send func() error) error {
@@ -179,7 +190,13 @@ func repeatIfAborted(send func() error) error {
 
 // AppendEntries implements raft.Transport.
 func (t repeatingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
-	return repeatIfAborted(func() error { return t.NetworkTransport.AppendEntries(id, to, q, a) })
+	heartbeat := q.PrevLogEntry == 0 && len(q.Entries) == 0
+	for began := time.Now(); ; time.Sleep(replicationPause) {
+		err := repeatIfAborted(func() error { return t.NetworkTransport.AppendEntries(id, to, q, a) })
+		if err == nil || heartbeat || errors.Is(err, syscall.ECONNREFUSED) || time.Since(began) >= replicationPatience || t.IsShutdown() || !t.leads(q.Term) {
+			return err
+		}
+	}
 }
 
 // RequestVote implements raft.Transport.

@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -44,7 +45,7 @@ func drawInstallation(rng *rand.Rand) installation {
 
 // timerKeys returns the given keys of the watchdog, with the default probes.
 func timerKeys(heartbeat, lease time.Duration) timing.Settings {
-	return timing.Settings{Heartbeat: heartbeat, Lease: lease, ProbeInterval: time.Second, ProbeTimeout: time.Second}
+	return timing.Settings{Heartbeat: heartbeat, Lease: lease, ProbeInterval: time.Second, ProbeTimeout: time.Second, Tolerance: timing.DefaultTolerance}
 }
 
 // virtualCluster is a whole cluster in a testing/synctest bubble. Each host has a server and a virtual IP, so that
@@ -56,6 +57,7 @@ type virtualCluster struct {
 	rng      *rand.Rand // only the test's goroutine uses it
 	hosts    []*virtualHost
 	backends []cluster.Spec
+	silence  atomic.Pointer[virtualSilence] // the current or last one, or nil
 }
 
 // newVirtualCluster starts a cluster, and returns when it has no problem.
@@ -124,10 +126,18 @@ func (c *virtualCluster) problem(ctx context.Context) error {
 			return fmt.Errorf("%s has no lease on the primary", h.name)
 		}
 	}
-	for _, h := range c.hosts {
+	return c.shownProblem(ctx, c.hosts...)
+}
+
+// shownProblem returns an error if the status on one of the hosts shows a problem.
+func (c *virtualCluster) shownProblem(ctx context.Context, hosts ...*virtualHost) error {
+	for _, h := range hosts {
 		s, err := h.operator.Status(ctx)
 		if err != nil {
 			return fmt.Errorf("status on %s: %w", h.name, err)
+		}
+		if s.CutOff != nil {
+			return s.CutOff
 		}
 		for _, p := range s.Problems {
 			if !p.Note {

@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	draws     = flag.Uint64("draws", 0, "number of installations that TestVirtualCluster draws; the default is 42, or 3 with -short")
+	draws     = flag.Uint64("draws", 0, "number of installations that TestVirtualCluster and TestVirtualSilences draw; the default is 42, or 3 with -short")
 	firstDraw = flag.Uint64("first", 1, "seed of the first drawn installation")
 )
 
@@ -95,7 +95,7 @@ func (c *virtualCluster) endure(event virtualEvent) {
 		c.t.Logf("%s %v %v %s %s %s", e.At.Format(time.StampMilli), e.Kind, e.Problem, e.Backend, e.Detail, e.Reason)
 		problem := e.Kind == cluster.EventTrouble || e.Kind == cluster.EventTroubleOver
 		switch {
-		case e.Kind == cluster.EventAddressHeld, e.Kind == cluster.EventFailoverOff, e.Kind == cluster.EventFailoverOn:
+		case e.Kind == cluster.EventAddressHeld, e.Kind == cluster.EventFailoverOff, e.Kind == cluster.EventFailoverOn, e.Kind == cluster.EventTolerated:
 		case problem && concerned != nil && (e.Backend == concerned.name || event.abrupt && e.Problem == cluster.ProblemWritesFail):
 		default:
 			c.t.Errorf("got the event %v %v about %q, want none", e.Kind, e.Problem, e.Backend)

@@ -21,7 +21,7 @@ import (
 )
 
 // virtualHost is one host of a virtualCluster. It connects the real watchdog, reconciler, write watcher and operator
-// API as cmd/pgproxy does. The probes and the agent are models, for which all servers are healthy.
+// API as cmd/pgproxy does. The probes and the agent are models, for which all servers are healthy, unless a virtualSilence hides them.
 type virtualHost struct {
 	*member
 	cluster         *virtualCluster
@@ -98,7 +98,9 @@ func (h *virtualHost) boot() {
 		})
 	}
 	h.start()
-	reconciler, err := failover.New(failover.Default(), failover.Settings{
+	cfg := failover.Default()
+	cfg.Tolerance = c.keys.Tolerance
+	reconciler, err := failover.New(cfg, failover.Settings{
 		Self: h.name, Backends: c.backends, Retries: 1, Interval: c.keys.ProbeInterval, Timeout: c.keys.ProbeTimeout, Lease: c.keys.Lease,
 	}, p, log, prometheus.NewRegistry())
 	c.must(err)
@@ -201,6 +203,14 @@ func (p *virtualProcess) probeResults() (all []cluster.ProbeResult) {
 		if b.Name != virtualPrimary {
 			r.Role, r.Streaming, r.Evidence.Heard = cluster.RoleStandby, true, age
 		}
+		if d := c.silence.Load().hides(p.host.name, b.Name); d >= c.keys.ProbeTimeout {
+			r = cluster.ProbeResult{
+				Backend: b.Name, Address: b.Address, Age: 1, Took: c.keys.ProbeTimeout, Seen: true, Error: "timeout", Failures: 1,
+				Evidence: &cluster.Evidence{Answered: d, Unanswered: d, Unacknowledged: d},
+			}
+		} else if b.Name != virtualPrimary {
+			r.Evidence.Heard = max(age, c.silence.Load().hides(b.Name, virtualPrimary))
+		}
 		all = append(all, r)
 	}
 	return all
@@ -209,7 +219,11 @@ func (p *virtualProcess) probeResults() (all []cluster.ProbeResult) {
 func (p *virtualProcess) observations() map[string]cluster.Observation {
 	all := map[string]cluster.Observation{}
 	for _, r := range p.probeResults() {
-		all[r.Backend] = r.Observation(time.Now().Add(-r.Age))
+		o := r.Observation(time.Now().Add(-r.Age))
+		if !o.Alive {
+			o.FailingSince = time.Now().Add(-r.Evidence.Unanswered)
+		}
+		all[r.Backend] = o
 	}
 	return all
 }
@@ -224,10 +238,11 @@ func (p *virtualProcess) report() cluster.Report {
 			End: virtualLSN, Streamed: virtualLSN, Processes: &cluster.ProcessEvidence{Answered: time.Millisecond},
 		},
 	}
+	offline := h.cluster.silence.Load().offline(h.name)
 	for _, other := range h.cluster.hosts {
 		a := p.State().Address(other.address)
 		held := a != nil && a.Holder == h.name && time.Now().Before(p.LeaseEnd())
-		r.Links = append(r.Links, cluster.Link{Address: other.address, Carrier: true, Gateway: true, Held: held})
+		r.Links = append(r.Links, cluster.Link{Address: other.address, Carrier: offline == 0, Offline: offline, Gateway: true, Held: held})
 		if h.name == virtualPrimary && other != h {
 			r.Local.Server, r.Local.Streamed, r.Local.Followers = cluster.ServerPrimary, 0, append(r.Local.Followers, other.name)
 		}
@@ -242,7 +257,7 @@ func (p *virtualProcess) membership() pcp.WatchdogStatus {
 	s := p.Status(context.Background())
 	shown := pcp.WatchdogStatus{Leader: s.Leader, Term: s.Term, Quorum: s.Quorum, Links: p.Links(), Started: p.began}
 	for _, m := range s.Members {
-		shown.Members = append(shown.Members, pcp.MemberStatus{Name: m.Name, Address: m.Address, State: string(m.State)})
+		shown.Members = append(shown.Members, pcp.MemberStatus{Name: m.Name, Address: m.Address, State: string(m.State), Tolerated: m.Tolerated})
 	}
 	return shown
 }

@@ -34,6 +34,8 @@ type Deps struct {
 	// StartWait is how long a starting member waits for members that may have taken over, before it votes
 	// (S11). If it is zero, the member votes immediately.
 	StartWait time.Duration
+	// DiskWait returns the current failover.disk_wait. If it is nil, the default applies.
+	DiskWait func() time.Duration
 
 	// Report builds this member's current report for the leader. It must return a new value on each call. The
 	// watchdog fills in Member, Witness, Format and Epoch. Report may be nil.
@@ -109,6 +111,7 @@ type Watchdog struct {
 	writesFail    atomic.Bool  // true if some member's test writes on the primary fail
 	leaderLease   atomic.Int64 // the last leaseResponse.Lease
 	disk          *diskWatch
+	silences      silences
 	// removed is true while the leader rejects this member's lease requests with ErrNotMember.
 	removed atomic.Bool
 	// confirmedByPeer is when the leader, or a member that has a leader, last confirmed that this member's
@@ -174,6 +177,7 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 		logStore: func(s raft.LogStore) raft.LogStore { return s },
 	}
 	w.disk = newDiskWatch(deps.DataDir, deps.Logger, w.Nudge)
+	w.disk.wrote = w.noteWrite
 	w.restarts, w.peers.voting = make(chan *restart), make(chan struct{})
 	w.guestSlots = make(chan struct{}, maxGuests)
 	w.raftDial, w.fenceAgent = w.dial, w.cfg.Fence.run
@@ -356,6 +360,7 @@ func (w *Watchdog) publish(s cluster.State) {
 	if p := w.mu.pending; p != nil && s.Epoch >= p.grant.Epoch {
 		w.mu.pending = nil
 		after = after.Accept(p.grant, p.requestedAt, &s)
+		w.noteRenewal(before, after)
 		w.holder.Store(&after)
 	}
 	w.mu.Unlock()

@@ -271,7 +271,7 @@ func TestLeaderWhoseDiskHangsEnds(t *testing.T) {
 		if err := leader.ends(); err == nil || !strings.Contains(err.Error(), "could not write") {
 			t.Errorf("ended with %v", err)
 		}
-		if took := time.Since(hangs); took > writeInterval+g.cfg.timers().LeaderWrite()+closeTimeout {
+		if took := time.Since(hangs); took > writeInterval+g.cfg.timers().DiskStall()+2*stallCheck+closeTimeout {
 			t.Errorf("ended after %v", took)
 		}
 		g.leader().propose(adopt("a"))
@@ -308,7 +308,7 @@ func TestMemberThatIsAloneWaitsForItsDisk(t *testing.T) {
 		case err := <-h1.ended:
 			h1.ended = nil
 			t.Fatalf("ended with %v", err)
-		case <-time.After(2 * standaloneWriteTimeout):
+		case <-time.After(2 * time.Minute):
 		}
 		disk.hangs.Store(false)
 		close(disk.release)

@@ -82,6 +82,8 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindForgetSlots:    (*edit).forgetSlots,
 	KindUpgraded:       (*edit).commitUpgrade,
 	KindSites:          (*edit).setSites,
+	KindTolerance:      (*edit).setTolerance,
+	KindSilences:       (*edit).recordSilences,
 }
 
 // backendCommands maps the commands that concern one backend to their handlers.

@@ -96,6 +96,8 @@ type Observation struct {
 	Err          error // reason why the server is not Ready, or nil
 	Failures     int   // number of consecutive probes, including this one, in which the server was not Alive
 	Refused      bool  // the host refused the connection, so the server is not Alive
+	// FailingSince is the start of the first of those failed probes. Only the probing member knows it.
+	FailingSince time.Time
 	// StartsOrStops is true if the server refuses all new sessions with SQLSTATE 57P03.
 	StartsOrStops bool
 	// NoPositions is the error of a Ready server that refuses the WAL functions. Its timeline, WAL positions and

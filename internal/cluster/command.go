@@ -109,7 +109,9 @@ const (
 	// KindDowngrade gives up a committed upgrade, and begins a failover to Backend. Due lists the standbys that still have
 	// the old version's data. It requires Expect.
 	KindDowngrade
-	KindSites // replaces State.Sites with Sites
+	KindSites     // replaces State.Sites with Sites
+	KindTolerance // sets State.Tolerance to Tolerance
+	KindSilences  // records Silences
 )
 
 var kindNames = []string{
@@ -162,6 +164,8 @@ var kindNames = []string{
 	KindUpgraded:       "upgraded",
 	KindDowngrade:      "downgrade",
 	KindSites:          "sites",
+	KindTolerance:      "tolerance",
+	KindSilences:       "silences",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -247,6 +251,9 @@ type Command struct {
 	// The following fields require Release120.
 	FromPrimary bool              `json:"from_primary,omitempty"` // used by KindRecover
 	Sites       map[string]string `json:"sites,omitempty"`        // used by KindSites
+	// The following fields require Release130.
+	Tolerance time.Duration `json:"tolerance,omitempty"` // used by KindTolerance
+	Silences  []Silence     `json:"silences,omitempty"`  // used by KindSilences
 }
 
 // For returns the command in the form that s can store. Below Release110, that replaces Cause with its sentence.
@@ -271,6 +278,8 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
+	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil:
+		return Release130
 	case c.Sites != nil, c.Chosen != nil && c.Chosen.Rule.OtherSite, c.CatchUp != nil && c.CatchUp.Near:
 		return Release120
 	case c.Kind >= KindDowngrade, c.FromPrimary, c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits, cause.NoneUpgraded, cause.OnlyUpgraded),
@@ -389,6 +398,10 @@ func (c Command) String() string {
 		}
 	case KindOutbox, KindMarks, KindRestored, KindShare, KindReversed, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindDowngrade, KindUnknown:
+	case KindTolerance:
+		fmt.Fprintf(&b, " %v", c.Tolerance)
+	case KindSilences:
+		fmt.Fprintf(&b, ": %s", describeSilences(c.Silences))
 	case KindSites:
 		for _, member := range slices.Sorted(maps.Keys(c.Sites)) {
 			fmt.Fprintf(&b, " %s=%s", member, c.Sites[member])

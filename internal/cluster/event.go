@@ -109,6 +109,10 @@ const (
 	EventUpgraded     // the new version is committed
 
 	EventSite // the member in Backend is now at the site in Detail; requires Release120
+
+	// The events of failover.tolerance require Release130.
+	EventTolerance
+	EventTolerated
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -186,6 +190,9 @@ var eventForms = []struct{ name, text string }{
 	EventUpgraded:      {"upgraded", "upgraded to PostgreSQL %s"},
 
 	EventSite: {"site", "site: %s"},
+
+	EventTolerance: {"tolerance", "the tolerance for silences is %s"},
+	EventTolerated: {"tolerated", "tolerated a silence: %s"},
 }
 
 var eventNames = func() (words []string) {

@@ -283,6 +283,10 @@ func drawCommand(t *rapid.T, s *State) Command {
 		c.Off = rapid.Bool().Draw(t, "off")
 	case KindAdvance:
 		c.Phase = Phase(rapid.IntRange(int(PhaseUnknown), int(PhaseConvert)).Draw(t, "phase"))
+	case KindTolerance:
+		c.Tolerance = time.Duration(rapid.IntRange(-1, 2).Draw(t, "tolerance")) * time.Second
+	case KindSilences:
+		c.Silences = rapid.SampledFrom([][]Silence{nil, {{Member: "h1", ID: 1, Kind: SilenceDisk, For: time.Second}}}).Draw(t, "silences")
 	case KindSites:
 		c.Sites = rapid.SampledFrom([]map[string]string{nil, {"h1": ""}, {"h1": "east"}, {"h1": "east", "h2": "west"}}).Draw(t, "sites")
 	case KindHold:

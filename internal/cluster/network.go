@@ -9,6 +9,9 @@ type MemberLink struct {
 	State   string        `json:"state"`         // LinkUp, LinkDown or LinkUnused
 	For     time.Duration `json:"for,omitempty"` // how long the link has been down
 	Why     string        `json:"why,omitempty"` // why the link is down; a fixed phrase, never an error message
+	// Ended is true if the member's port refuses connections, and its host has closed the last one. A firewall can
+	// refuse connections too, but closes no idle one.
+	Ended bool `json:"ended,omitempty"`
 }
 
 // The states of a MemberLink.

@@ -82,6 +82,11 @@ func (o *Outcome) Failing() *Failure {
 	return o.Failure
 }
 
+// Silent reports whether a silence could explain the failure, because nothing has refused the write.
+func (f *Failure) Silent() bool {
+	return f.Step == StepNoLease || f.Step.Probed() && f.SQLState == "" && !f.Certificate
+}
+
 // LoginRefused reports whether the server rejects the member's credentials.
 func (f *Failure) LoginRefused() bool {
 	return f.Step == StepLogin && !f.Hangs && pgerrcode.IsInvalidAuthorizationSpecification(f.SQLState)
@@ -95,8 +100,8 @@ func (r Reported) Stale(now time.Time) bool { return now.Sub(r.At) >= timing.Sta
 
 // CannotServe returns the reason why a member cannot serve clients, or "" if none is known. The reason is the
 // member's own Report.Fault or Report.Closed, a lasting rejection of its monitor role, or a lasting failure of its write
-// probes or its requests to Patroni while another member can write.
-func (all Reports) CannotServe(member string, now time.Time) string {
+// probes or its requests to Patroni while another member can write. A Silent failure must also have lasted for patience.
+func (all Reports) CannotServe(member string, now time.Time, patience time.Duration) string {
 	r, ok := all[member]
 	if !ok || now.Sub(r.At) >= timing.StaleReport {
 		return ""
@@ -112,7 +117,7 @@ func (all Reports) CannotServe(member string, now time.Time) string {
 	}
 	f := r.Outcome.Failing()
 	switch {
-	case f == nil || !f.Step.Probed() || f.Probed < timing.OutageAfter:
+	case f == nil || !f.Step.Probed() || f.Probed < timing.OutageAfter || f.Silent() && f.Probed < patience:
 		return ""
 	case f.LoginRefused():
 		return f.Backend + " refuses this member's monitor role"

@@ -24,7 +24,24 @@ var frozenLevels = []int{Release110, Release120}
 // unreleased lists the fields and values that no released level has, in the form of those files. Add a line only after
 // you have made sure that no member writes the field or value while State.Format is a released level:
 // Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
-var unreleased = []string{}
+var unreleased = []string{
+	"cluster.Command silences,omitempty []cluster.Silence",
+	"cluster.Command tolerance,omitempty time.Duration",
+	"cluster.EventKind = tolerance",
+	"cluster.EventKind = tolerated",
+	"cluster.Kind = silences",
+	"cluster.Kind = tolerance",
+	"cluster.Silence at,omitzero time.Time",
+	"cluster.Silence for time.Duration",
+	"cluster.Silence id int64",
+	"cluster.Silence kind cluster.SilenceKind",
+	"cluster.Silence member string",
+	"cluster.SilenceKind = contact",
+	"cluster.SilenceKind = disk",
+	"cluster.SilenceKind = interface",
+	"cluster.State silences,omitempty []cluster.Silence",
+	"cluster.State tolerance,omitempty time.Duration",
+}
 
 // TestReleasedLevelsAreFrozen compares the fields and values of State and Command with those of the releases. A member
 // with such a release stops at a field or kind that it does not know.

@@ -58,6 +58,8 @@ type Report struct {
 	// Fault describes an error that keeps the member itself from working, such as a data_dir that is not
 	// writable.
 	Fault string `json:"fault,omitempty"`
+	// Silences lists the member's tolerated silences that last or have ended recently.
+	Silences []ReportedSilence `json:"silences,omitempty"`
 	// LoopStall is the time since one of the member's event loops was last stalled, or 0 if that has never
 	// happened.
 	LoopStall time.Duration `json:"loop_stall,omitempty"`
@@ -194,6 +196,8 @@ type Link struct {
 
 	Replication bool `json:"replication,omitempty"` // the virtual IP is for replication connections
 
+	// Offline is how long Carrier or Gateway has been false.
+	Offline time.Duration `json:"offline,omitempty"`
 	// Missing is how long the virtual IP has been assigned to this member without being on its interface.
 	Missing time.Duration `json:"missing,omitempty"`
 	// Failed is true for a while after the member has been unable to add the virtual IP to its interface for

@@ -134,6 +134,10 @@ type State struct {
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
 	// Sites maps the name of each member to its site. It is nil in a cluster without sites, and is immutable.
 	Sites map[string]string `json:"sites,omitempty"`
+	// Tolerance is the failover.tolerance that all members apply. It is 0 below Release130, and in the modes that are exempt.
+	Tolerance time.Duration `json:"tolerance,omitempty"`
+	// Silences lists the recent silences, oldest first. It is immutable.
+	Silences []Silence `json:"silences,omitempty"`
 }
 
 // LastPrimary returns the name of the primary, or of the former primary while there is none. It returns "" if

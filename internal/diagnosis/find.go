@@ -41,6 +41,8 @@ type Snapshot struct {
 type Member struct {
 	Name string
 	Lost bool
+	// Tolerated is true if the leader still waits for the lost member.
+	Tolerated bool
 	// Votes is true if the member counts toward the majority. A lost member is assumed to.
 	Votes bool
 }
@@ -60,7 +62,7 @@ var rules = []func(*Snapshot) []Finding{
 	recorded, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall,
-	primary, servers, members,
+	primary, servers, members, frequentSilences,
 }
 
 // Find returns the current problems and notes.

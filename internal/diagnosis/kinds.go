@@ -162,6 +162,12 @@ var Kinds = []Kind{
 		Remedy:  "Run `systemctl status pgproxy` on that host, and check the network.",
 	},
 	{
+		Name:    "often_silent",
+		Text:    "its host keeps falling silent, and its clients wait each time; see pgproxy events",
+		Meaning: "Six [silences or disk stalls](failover.md#brief-silences) of one member were tolerated within ten minutes.",
+		Remedy:  "Run `pgproxy events`. Check the host's network, disk and hypervisor, or the switch if all members are named. The problem ends by itself.",
+	},
+	{
 		Name: "agent", Public: public.Always("its agent reports an error " + public.Hidden),
 		Text:    "%s",
 		Meaning: "An agent cannot continue, for example because the data directory is missing.",
@@ -445,6 +451,12 @@ var Kinds = []Kind{
 		Meaning: "A standby runs with [other settings or HBA rules](shared-configuration.md#compare-the-hosts) than the primary.",
 		Remedy:  "Run `pgproxy config diff`. Make the settings equal, unless the difference is intended.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "$backend runs with other settings than the primary"},
+	},
+	{
+		Name: "member_silent", Severity: Note,
+		Text:    "the leader has no contact with this member, and waits for it",
+		Meaning: "A member has just [fallen silent](failover.md#brief-silences).",
+		Remedy:  "Wait. The member returns within `failover.tolerance`, or becomes `member_lost`.",
 	},
 	{
 		Name: "members_differ", Severity: Note,

@@ -17,10 +17,22 @@ func members(s *Snapshot) (all []Finding) {
 		return nil
 	}
 	for _, m := range s.Members {
-		if m.Lost {
+		if m.Tolerated {
+			all = append(all, found(Finding{Kind: "member_silent", Member: m.Name}, ""))
+		} else if m.Lost {
 			all = append(all, found(Finding{Kind: "member_lost", Member: m.Name}, ""))
 		} else if differs := s.Reports[m.Name].Differs; differs != "" {
 			all = append(all, found(Finding{Kind: "configuration", Member: m.Name}, differs))
+		}
+	}
+	return all
+}
+
+// frequentSilences finds the members that keep falling silent.
+func frequentSilences(s *Snapshot) (all []Finding) {
+	for _, m := range s.Members {
+		if since, frequent := s.State.KeepsFallingSilent(m.Name, s.Now); frequent {
+			all = append(all, found(Finding{Kind: "often_silent", Member: m.Name, Since: since}, ""))
 		}
 	}
 	return all
@@ -34,12 +46,12 @@ const stallReportedFor = time.Minute
 func memberFaults(s *Snapshot) (all []Finding) {
 	for _, member := range slices.Sorted(maps.Keys(s.Reports)) {
 		r := s.Reports[member]
-		if why := s.Reports.CannotServe(member, s.Now); why != "" {
+		if why := s.Reports.CannotServe(member, s.Now, s.State.Timers().GiveUp()); why != "" {
 			f := found(Finding{Kind: "cannot_serve", Member: member, Since: s.Now}, why)
 			if failure := r.Outcome.Failing(); failure != nil {
 				f.Since = before(r, failure.Began)
 			}
-			if shown := public.Reports(s.Reports).CannotServe(member, s.Now); shown != "" {
+			if shown := public.Reports(s.Reports).CannotServe(member, s.Now, 0); shown != "" {
 				f.Public = found(f, shown).Text
 			}
 			all = append(all, f)

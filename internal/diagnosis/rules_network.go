@@ -18,7 +18,7 @@ func addresses(s *Snapshot) (all []Finding) {
 		if s.awaitsPrimary(a) {
 			continue
 		}
-		if since, why := s.Reports.Unavailable(a, s.Now); why != nil && s.Now.Sub(since) >= timing.OutageAfter && s.State.LastPrimary() != "" {
+		if since, why := s.Reports.Unavailable(a, s.Now); why != nil && s.Now.Sub(since) >= s.State.Timers().Tolerating(timing.OutageAfter) && s.State.LastPrimary() != "" {
 			f := found(Finding{Kind: "address_unavailable", Since: since.Round(time.Second)}, a.Address+": "+why.String())
 			f.Public = found(f, a.Address+": "+public.Cause(why).String()).Text
 			all = append(all, f)
@@ -38,7 +38,7 @@ func network(s *Snapshot) (all []Finding) {
 		var own []Finding
 		details := make(map[string][]string)
 		add := func(kind, detail string, lasted time.Duration) {
-			if lasted < networkProblemAfter {
+			if lasted < s.State.Timers().Tolerating(networkProblemAfter) {
 				return
 			}
 			if details[kind] == nil {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/public"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
@@ -71,6 +72,7 @@ func (s *Snapshot) serverProblem(b *cluster.Backend) (f Finding, ok bool) {
 	failure, shownFailure := o.Failure(), shown.Failure()
 	join := func(text, cause string) string { return strings.TrimSuffix(text+": "+cause, ": ") }
 	switch {
+	case s.merelySilent(b, o):
 	case !o.Alive && (b.Status == cluster.StatusQuarantined || b.Status == cluster.StatusUp && seen):
 		const text = "this member cannot reach the server"
 		f.Kind, f.Text, f.Public = "node_quarantined", join(text, failure), join(text, shownFailure)
@@ -86,6 +88,19 @@ func (s *Snapshot) serverProblem(b *cluster.Backend) (f Finding, ok bool) {
 		}
 	}
 	return f, f.Kind != ""
+}
+
+// merelySilent reports whether a tolerated silence explains why this member does not reach b, or why the standby b is down.
+func (s *Snapshot) merelySilent(b *cluster.Backend, o cluster.Observation) bool {
+	recent := func(since time.Time) bool { return !o.Refused && s.Now.Sub(since).Abs() < s.State.Timers().GiveUp() }
+	if b.Status == cluster.StatusDown && b.Role == cluster.RoleStandby && recent(b.Since) {
+		for _, e := range slices.Backward(s.State.Events) {
+			if e.Kind == cluster.EventNodeDown && e.Backend == b.Name {
+				return e.Cause.Is(cause.HostLost, cause.HostAndMemberLost, cause.HostFrozen, cause.CutOff, cause.NotSeen)
+			}
+		}
+	}
+	return b.Status == cluster.StatusUp && recent(o.FailingSince)
 }
 
 // limitedService notes a standby cluster, and each server without WAL positions.

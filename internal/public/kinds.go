@@ -54,6 +54,11 @@ var (
 		"commits are to wait for nobody", "commits are to wait for first NUMBER of LIST", "commits are to wait for any NUMBER of LIST")
 )
 
+// silences has the forms of the items in an event about tolerated silences.
+const silences = `NAME had no contact with the majority for DURATION
+NAME had no network for its virtual IP for DURATION
+NAME waited for its disk for DURATION`
+
 // slotList matches names of replication slots, which the metrics show too.
 const slotList = `[a-z0-9_]+(?:, [a-z0-9_]+)*(?:, \.\.\.)?`
 
@@ -88,6 +93,8 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventUpgradeStep:      {phase, Text},
 	cluster.EventUpgradeEnded:     {reason: Text},
 	cluster.EventUpgraded:         {detail: oneOf("NUMBER")},
+	cluster.EventTolerance:        {detail: oneOf("DURATION")},
+	cluster.EventTolerated:        {detail: listOf(pattern(silences))},
 	cluster.EventSite:             {detail: oneOf("NAME")},
 	cluster.EventFailoverOff:      {reason: Text},
 	cluster.EventFailoverOn:       {reason: Text},

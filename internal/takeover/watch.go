@@ -13,6 +13,8 @@ type Contact struct {
 	Responds     bool
 	// Listens is true if the partner's host has accepted a connection for a process that does not respond.
 	Listens bool
+	// ProcessEnded is true if the partner's host has shown that its pgproxy is not running.
+	ProcessEnded bool
 	// Late is true if the attempt has outlasted its timeout, so that this process may have missed a response.
 	Late  bool
 	Empty bool // the partner has lost its data_dir, and with it its vote
@@ -40,11 +42,13 @@ const (
 type Timers struct {
 	Wait  time.Duration `json:"wait"`  // how long a failure of the partner must last
 	Delay time.Duration `json:"delay"` // time between two places in the fencing order
+	// Silence replaces a shorter Wait if the partner may merely be silent. It is 0 without a tolerance.
+	Silence time.Duration `json:"silence,omitempty"`
 }
 
 // Agreed returns the longer of each period. The fencing order holds only if both members use the same periods.
 func (t Timers) Agreed(partner Timers) Timers {
-	return Timers{Wait: max(t.Wait, partner.Wait), Delay: max(t.Delay, partner.Delay)}
+	return Timers{Wait: max(t.Wait, partner.Wait), Delay: max(t.Delay, partner.Delay), Silence: max(t.Silence, partner.Silence)}
 }
 
 // Watch decides from a series of contacts when a member continues without its partner (S12).
@@ -73,7 +77,7 @@ func (w *Watch) Observe(c Contact, leased bool) {
 	case leased:
 		w.unleased = max(w.unleased-passed/4, 0)
 	default:
-		w.unleased = min(w.unleased+passed, 2*w.Wait)
+		w.unleased = min(w.unleased+passed, w.starvation(c))
 	}
 	w.last, w.leased = c, leased
 	w.track(&w.silentSince, !c.Responds)
@@ -82,6 +86,22 @@ func (w *Watch) Observe(c Contact, leased bool) {
 	if w.failedSince.IsZero() {
 		w.reachedAt = time.Time{}
 	}
+}
+
+// starvation returns the time without a lease after which this member stops waiting for one.
+func (w *Watch) starvation(c Contact) time.Duration {
+	if c.Empty {
+		return 2 * w.Wait
+	}
+	return w.Wait + max(w.Wait, w.Silence)
+}
+
+// wait returns how long the failure that the last contact has shown must last.
+func (w *Watch) wait() time.Duration {
+	if c := w.last; c.Responds || c.ProcessEnded {
+		return w.Wait
+	}
+	return max(w.Wait, w.Silence)
 }
 
 // track records the start of a condition, or clears it.
@@ -117,10 +137,10 @@ func (w *Watch) Next(s Situation) Action {
 	if w.Idle() || !s.Paired || s.DiskFailed || len(s.Voters) != 2 || !slices.Contains(s.Voters, s.Member) {
 		return None
 	}
-	failed, starved := w.lasted(w.failedSince, w.Wait), w.unleased >= 2*w.Wait
+	failed, starved := w.lasted(w.failedSince, w.wait()), w.unleased >= w.starvation(w.last)
 	switch {
 	// A committed change of the primary is in both Raft logs. The caller must rule out an uncommitted one.
-	case s.Mode == PrimaryContinues && s.hasPrimary() && s.State.Operation == nil && (failed || starved || w.lasted(w.silentSince, w.Wait)):
+	case s.Mode == PrimaryContinues && s.hasPrimary() && s.State.Operation == nil && (failed || starved || w.lasted(w.silentSince, w.wait())):
 		return Continue
 	case s.Mode != Fence:
 	case w.last.Empty && starved && s.State.Operation == nil && s.MayIgnoreEmpty():

@@ -11,7 +11,7 @@ const (
 	StaleReport = 3 * MaxReportInterval
 	// IgnoredReport is the age at which an operator's command ignores a report.
 	IgnoredReport = 5 * MaxReportInterval
-	// CutOffAfter is how long a member must have been without a lease before it says that it has no majority.
+	// CutOffAfter is Timers.NoMajority without a tolerance.
 	CutOffAfter = 2 * time.Second
 	// OutageAfter is how long writes or a virtual IP must fail before pgproxy reports that or acts on it. With the
 	// default timers, an election, a move of a virtual IP and an ordinary failover take less time.

@@ -33,9 +33,9 @@ func (t Timers) Check() error {
 	var harm string
 	switch left := t.Lease() - t.ReportInterval(); {
 	case left+t.FenceAfter() <= t.Election():
-		harm = fmt.Sprintf("watchdog.lease (%v) and failover.fence_after (%v) can both run out, which ends the sessions on the primary and lets its agent demote it", t.Lease(), t.FenceAfter())
+		harm = fmt.Sprintf("watchdog.lease (%v) and failover.fence_after (%v) can both run out, which interrupts the sessions on the primary and lets its agent demote it", t.Lease(), t.FenceAfter())
 	case left <= t.Heartbeat():
-		harm = fmt.Sprintf("watchdog.lease (%v) runs out, which ends the sessions on the primary", t.Lease())
+		harm = fmt.Sprintf("watchdog.lease (%v) runs out, which interrupts the sessions on the primary", t.Lease())
 	default:
 		return nil
 	}

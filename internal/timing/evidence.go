@@ -35,19 +35,19 @@ func (Timers) StopReport() time.Duration { return 300 * time.Millisecond }
 func (Timers) PathLost() time.Duration { return minAbsence }
 
 // HostLost returns how long TCP packets must remain unacknowledged before a server's host counts as lost (S4). The
-// time is twice as long if the host has no member whose silence could confirm the loss.
-func (Timers) HostLost(hasMember bool) time.Duration {
+// time is longer if the host has no member whose silence could confirm the loss.
+func (t Timers) HostLost(hasMember bool) time.Duration {
 	if hasMember {
-		return time.Second
+		return t.set.Tolerance + time.Second
 	}
-	return 2 * time.Second
+	return t.set.Tolerance + ReturnMargin
 }
 
 // HungAfter returns how long a server may fail to respond, while its processes do no work, before it counts as hung.
 func (t Timers) HungAfter() time.Duration { return t.set.HungAfter }
 
 // HostFrozen returns how long a host may only acknowledge TCP packets, while neither PostgreSQL nor pgproxy responds.
-func (t Timers) HostFrozen() time.Duration { return t.HungAfter() + time.Second }
+func (t Timers) HostFrozen() time.Duration { return t.Tolerating(t.HungAfter() + time.Second) }
 
 // HungWithoutAgent is like HungAfter, for a server whose processes no agent can inspect. It may merely be slow.
 func (Timers) HungWithoutAgent() time.Duration { return 30 * time.Second }

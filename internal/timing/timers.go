@@ -1,5 +1,6 @@
 // Package timing owns the durations that depend on each other: those of elections and leases (timers.go), those
-// after which a member counts as absent (absence.go), and those that make evidence against a server (evidence.go).
+// after which a member counts as absent (absence.go), those that make evidence against a server (evidence.go), and
+// those for which a silence is tolerated (tolerance.go).
 // A timeout that relates to no other duration stays with the code that uses it.
 //
 // Timers.Check checks the relations that a configuration can break. TestRelations lists those that hold for every
@@ -28,6 +29,7 @@ type Settings struct {
 	HungAfter     time.Duration // failover.hung_after
 	DiskWait      time.Duration // failover.disk_wait
 	FenceAfter    time.Duration // failover.fence_after
+	Tolerance     time.Duration // failover.tolerance, as the cluster state has recorded it
 }
 
 // Timers names the durations that follow from one configuration. The zero value has the default heartbeat and lease.
@@ -42,8 +44,8 @@ func (t Timers) Heartbeat() time.Duration { return cmp.Or(t.set.Heartbeat, Defau
 // LeaderLease returns how long a leader may be without contact with a majority before it steps down.
 func (t Timers) LeaderLease() time.Duration { return cmp.Or(t.set.LeaderLease, t.Heartbeat()) }
 
-// LeaderWrite returns how long the leader may take to commit an entry before it exits. Heartbeats do not touch the
-// disk, so without this limit a leader with a hung disk would stay the leader forever.
+// LeaderWrite returns how long the leader's own disk may hold up a failover, or the first leases after an election,
+// before the leader exits. At other times, DiskStall applies.
 func (Timers) LeaderWrite() time.Duration { return 2 * time.Second }
 
 // Election returns the longest time from the loss of a leader to the first round of votes.
@@ -109,4 +111,4 @@ func (t Timers) ForRoundTrip(d time.Duration) Timers {
 const leaseHeartbeats = 5
 
 // FenceAfter returns how long a member may be without a lease before its agent demotes the primary (S7).
-func (t Timers) FenceAfter() time.Duration { return t.set.FenceAfter }
+func (t Timers) FenceAfter() time.Duration { return t.Tolerating(t.set.FenceAfter) }

@@ -11,7 +11,7 @@ import (
 
 const ms = time.Millisecond
 
-// TestDefaults compares every duration with its value in the manual and in released versions, whose members must
+// TestDefaults compares every duration without a tolerance with its value in the manual and in released versions, whose members must
 // work next to this one.
 func TestDefaults(t *testing.T) {
 	timers := New(Settings{ProbeInterval: time.Second, ProbeTimeout: time.Second, HungAfter: 3 * time.Second, DiskWait: 10 * time.Second, FenceAfter: 10 * time.Second})
@@ -34,6 +34,7 @@ func TestDefaults(t *testing.T) {
 		"ProbeExpiry": 3500, "ProbeDispute": 2000, "StopReport": 300, "PathLost": 700, "HostLost(false)": 2000, "HostLost(true)": 1000,
 		"HungAfter": 3000, "HostFrozen": 4000, "HostFrozen after 59 s": 10000, "HostFrozen after 60 s": 4000, "HungWithoutAgent": 30000,
 		"DiskWait": 10000, "StandbyDisconnected": 1000, "StandbyConnect": 3000, "StandbyUnreached": 3000,
+		"GiveUp": 0, "NoMajority": 2000, "DiskStall": 10000, "DiskHangs": 10000, "FenceAfterOfPair": 10000,
 	}
 	for name, d := range got {
 		if d.Milliseconds() != wantMillis[name] {
@@ -59,6 +60,7 @@ func TestRelations(t *testing.T) {
 			Heartbeat: keys["heartbeat"], Lease: keys["lease"], FenceAfter: draw("fence_after", time.Second, time.Hour),
 			ProbeInterval: draw("interval", 10*ms, time.Hour), ProbeTimeout: draw("timeout", 10*ms, time.Hour),
 		}
+		s.Tolerance, s.DiskWait = draw("tolerance", 0, MaxTolerance), draw("disk_wait", 0, time.Hour)
 		c := New(s)
 		leader := New(Settings{Lease: draw("the leader's lease", 200*ms, MaxLease)})
 		roundTrip := draw("round trip", 0, time.Second)
@@ -78,6 +80,11 @@ func TestRelations(t *testing.T) {
 			{"a probe counts until the next one is reported", s.ProbeInterval + s.ProbeTimeout + c.ReportInterval(), c.ProbeExpiry()},
 			{"a confirmation outlasts no lease (S3)", c.Confirmation(), c.Lease()},
 			{"a member continues alone only after its partner's lease (S12)", c.Lease(), c.PartnerSilence()},
+			{"no connection outlives a demotion (S7)", c.GiveUp(), c.FenceAfter()},
+			{"the tolerance leaves a takeover its time before the demotion (S12)", s.FenceAfter - c.PartnerSilence(), c.FenceAfterOfPair() - c.Tolerating(c.PartnerSilence())},
+			{"a tolerated pause is no evidence against a host", s.Tolerance, min(c.HostLost(true), c.HostFrozen(), c.DiskHangs(), c.DiskStall())},
+			{"a stall below disk_wait ends no member", s.DiskWait, c.DiskStall()},
+			{"a member gives up before its own connections time out", c.GiveUp(), LongestStall},
 			{"only a disconnected member is replaced", c.Disconnected(), c.Replaceable()},
 			{"a command that has found a leader has time left", c.LeaderSearch() + time.Second, CommandTimeout},
 			{"the timers for a round trip allow it", roundTrip, c.ForRoundTrip(roundTrip).MaxRoundTrip()},
@@ -102,7 +109,7 @@ func TestCheck(t *testing.T) {
 	}{
 		{0, 0, ""},
 		{8 * time.Second, 40 * time.Second, ""},
-		{time.Second, 0, "which ends the sessions on the primary; set watchdog.lease to at least 5s"},
+		{time.Second, 0, "which interrupts the sessions on the primary; set watchdog.lease to at least 5s"},
 		{8 * time.Second, 12 * time.Second, "lets its agent demote it; set watchdog.lease to at least 40s"},
 	} {
 		err := New(Settings{Heartbeat: c.heartbeat, Lease: c.lease, FenceAfter: 10 * time.Second}).Check()

@@ -261,7 +261,7 @@ func round(all ...*float64) {
 
 // addPoint adds the standbys' lag to pt and stores it, dropping the oldest point if the buffer is full.
 func (p *Page) addPoint(pt point) {
-	current := time.Since(p.public.LeaseEnd()) < pcp.CutOffAfter // a member without a majority does not know the lag
+	current := p.public.HasMajority() // a member without a majority does not know the lag
 	for _, n := range pcp.Nodes(p.deps.Operator.Cluster.State(), p.deps.Operator.Observations()) {
 		if current && n.Role == "standby" && n.LagSeconds != nil {
 			lag := *n.LagSeconds

@@ -89,12 +89,12 @@ func awaitsUpgradedPrimary(s *cluster.State, err error) bool {
 
 // retryForLogin calls lookUp until it succeeds or fails for a lasting reason, and returns its last error. It waits up to
 // fullServerWait for a free connection slot, as the client would in its pool. It also waits that long for the primary
-// of a committed upgrade, and briefly for a lease.
+// of a committed upgrade, and for a lease as long as awaitsLease allows.
 func (m *monitor) retryForLogin(ctx context.Context, lookUp func() error) error {
 	for began := time.Now(); ; {
 		err := lookUp()
-		temporary := isServerFull(err) || awaitsLease(err) || awaitsUpgradedPrimary(m.connector.deps.State(), err)
-		if !temporary || time.Since(began) >= fullServerWait {
+		temporary := isServerFull(err) || awaitsUpgradedPrimary(m.connector.deps.State(), err)
+		if !awaitsLease(err) && (!temporary || time.Since(began) >= fullServerWait) {
 			return err
 		}
 		select {
@@ -122,7 +122,7 @@ func (c *Connector) AwaitAccess(ctx context.Context, lookUp func() *auth.Access)
 			return nil
 		}
 		if since := c.monitor.noTermSince.Load(); since != nil {
-			return &noTermError{auth.ErrNoServer, *since}
+			return c.monitor.noTerm(auth.ErrNoServer, *since)
 		}
 		return auth.ErrNoServer
 	})

@@ -9,13 +9,14 @@ import (
 )
 
 // leaseWait is how long logins wait after the monitor has first found the member without a lease. A member learns of
-// a new primary shortly before it receives the lease. A member that stays without one refuses logins at once.
+// a new primary shortly before it receives the lease. A member that stays without one refuses logins at once,
+// unless failover.tolerance prolongs the wait.
 const leaseWait = timing.MaxReportInterval
 
-// noTermError is an error of Deps.Term, with the time at which these errors began.
+// noTermError is an error of Deps.Term, with the time until which logins wait for a lease.
 type noTermError struct {
 	err   error
-	since time.Time
+	until time.Time
 }
 
 func (e *noTermError) Error() string { return e.err.Error() }
@@ -36,11 +37,16 @@ func (m *monitor) term(b cluster.Backend) (Term, error) {
 		since = &now
 		m.noTermSince.CompareAndSwap(nil, since)
 	}
-	return nil, &noTermError{err, *since}
+	return nil, m.noTerm(err, *since)
+}
+
+// noTerm wraps an error of a member that has been without a lease since the given time.
+func (m *monitor) noTerm(err error, since time.Time) error {
+	return &noTermError{err, since.Add(m.connector.deps.State().Timers().Tolerating(leaseWait))}
 }
 
 // awaitsLease reports whether a lookup has failed for want of a lease that may be about to arrive.
 func awaitsLease(err error) bool {
 	missing, ok := errors.AsType[*noTermError](err)
-	return ok && time.Since(missing.since) < leaseWait
+	return ok && time.Now().Before(missing.until)
 }

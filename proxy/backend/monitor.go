@@ -102,10 +102,19 @@ func (m *monitor) onAnyIn(ctx context.Context, database string, query func(conte
 	}
 	state := m.connector.deps.State()
 	servers, err := usable(state), m.connector.noServer(state)
+	var noLease error // takes precedence, because a silence hides the standbys too
 	for i, b := range servers {
-		if err = m.runOnWithTimeout(ctx, b, database, query, i < len(servers)-1); err == nil || ctx.Err() != nil {
+		if err = m.runOnWithTimeout(ctx, b, database, query, i < len(servers)-1); err == nil {
+			return nil
+		} else if awaitsLease(err) {
+			noLease = err
+		}
+		if ctx.Err() != nil {
 			break
 		}
+	}
+	if noLease != nil && unanswered(err) {
+		return noLease
 	}
 	return err
 }

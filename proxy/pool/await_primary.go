@@ -172,7 +172,7 @@ func (p *Pool) requeueForPrimary() []*BackendConn {
 }
 
 // suspendPrimaryWaiters takes the requests for the current primary out of bp's queues. They wait until the
-// primary is no longer paused or being replaced.
+// primary is no longer paused, suspended or being replaced.
 func (bp *backendPool) suspendPrimaryWaiters() { bp.clearQueues(nil) }
 
 // clearQueues moves the requests that asked for the current primary back to the list of requests that wait

@@ -48,12 +48,14 @@
 // # The lease on the primary
 //
 // Every connection to the primary belongs to a [PrimaryTerm]. A term is a period in which the cluster state
-// names that server as the primary, on the same timeline, and this member holds a lease (rule S1 in
+// names that server as the primary, on the same timeline, and this member holds or awaits a lease (rule S1 in
 // docs/dev/safety.md). The connection itself checks the lease against the clock before each write and after
 // each read. This gives two guarantees:
 //
 //   - Without a lease, no data is written and no received data is returned, even if the process was paused.
 //   - When BarrierAcknowledged returns the ID of an operation, no connection of an earlier term is open.
+//
+// The expiry of a [TolerantLease] suspends the term. Its connections then stay open, and the pool hands out none.
 //
 // # Goroutines
 //

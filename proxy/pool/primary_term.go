@@ -2,7 +2,6 @@ package pool
 
 import (
 	"context"
-	"errors"
 	"io"
 	"log/slog"
 	"maps"
@@ -10,7 +9,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 )
 
@@ -25,8 +23,33 @@ type Lease interface {
 	Changed() <-chan struct{}
 }
 
+// TolerantLease is a Lease whose expiry suspends the traffic with the primary for a while, instead of ending it.
+type TolerantLease interface {
+	Lease
+	// Kept returns how much longer connections to the backend may stay open. It is never less than Left.
+	Kept(backend string) time.Duration
+	// Tenure returns a number that stays the same only while one primary stays in office.
+	Tenure() uint64
+}
+
+// strictLease makes a Lease a TolerantLease that tolerates nothing.
+type strictLease struct{ Lease }
+
+func (l strictLease) Kept(backend string) time.Duration { return l.Left(backend) }
+func (strictLease) Tenure() uint64                      { return 0 }
+
+// TermStatus says what the connections of a PrimaryTerm may do.
+type TermStatus uint8
+
+// These are the values of TermStatus.
+const (
+	TermValid     TermStatus = iota // data may pass
+	TermSuspended                   // no data may pass, but the lease may still return
+	TermOver                        // the connections must be closed, and their responses discarded
+)
+
 // PrimaryTerm is a period in which this member may use one server as the primary. It lasts while the cluster
-// state names that server, on the same timeline, and the member holds a lease. Every connection to the
+// state names that server, on the same timeline, and the member holds or awaits a lease. Every connection to the
 // primary belongs to a term and is closed when the term ends.
 //
 // If the lease expires and is renewed before the expiry is noticed, the term continues, because the server
@@ -35,7 +58,8 @@ type PrimaryTerm struct {
 	backend  string
 	timeline uint32
 	cluster  Cluster
-	lease    Lease
+	lease    TolerantLease
+	tenure   uint64
 	ended    atomic.Bool
 	// expired is true if the term ended although the server is still the primary. It is set before end is
 	// called.
@@ -53,26 +77,57 @@ type PrimaryTerm struct {
 
 // NewPrimaryTerm starts a term for the given primary and timeline.
 func NewPrimaryTerm(backend string, timeline uint32, c Cluster, l Lease) *PrimaryTerm {
-	t := &PrimaryTerm{backend: backend, timeline: timeline, cluster: c, lease: l}
+	lease, ok := l.(TolerantLease)
+	if !ok {
+		lease = strictLease{l}
+	}
+	t := &PrimaryTerm{backend: backend, timeline: timeline, cluster: c, lease: lease, tenure: lease.Tenure()}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.mu.conns = make(map[io.Closer]struct{})
 	return t
 }
 
-// Valid reports whether the term is still in effect. It checks the cluster state, and compares the lease with
-// a fresh reading of the monotonic clock.
-func (t *PrimaryTerm) Valid() bool {
-	if t.ended.Load() {
-		return false
+// Valid reports whether data may pass now.
+func (t *PrimaryTerm) Valid() bool { return t.Status() == TermValid }
+
+// Status checks the cluster state, and compares the lease with a fresh reading of the monotonic clock. A nil term,
+// which stands for a standby, is valid.
+func (t *PrimaryTerm) Status() TermStatus {
+	if t == nil {
+		return TermValid
 	}
-	if s := t.cluster.State(); s.Primary != t.backend || s.Timeline != t.timeline {
-		return false
+	if s := t.cluster.State(); t.ended.Load() || s.Primary != t.backend || s.Timeline != t.timeline {
+		return TermOver
 	}
-	return t.remaining() > 0
+	// Read the tenure after the lease, which may otherwise be one from after a barrier.
+	switch leased := t.lease.Left(t.backend) > 0; {
+	case t.lease.Tenure() != t.tenure:
+	case leased:
+		return TermValid
+	case t.lease.Kept(t.backend) > 0:
+		return TermSuspended
+	}
+	return TermOver
 }
 
-// remaining returns the time until the lease expires unless it is renewed.
-func (t *PrimaryTerm) remaining() time.Duration { return t.lease.Left(t.backend) }
+// Await blocks while the term is suspended, or until ctx ends.
+func (t *PrimaryTerm) Await(ctx context.Context) {
+	for changed := t.lease.Changed(); ctx.Err() == nil && t.Status() == TermSuspended; changed = t.lease.Changed() {
+		select {
+		case <-changed:
+		case <-t.ctx.Done():
+		case <-ctx.Done():
+		}
+	}
+}
+
+// remaining returns the time until the status changes unless the lease is renewed.
+func (t *PrimaryTerm) remaining() time.Duration {
+	if left := t.lease.Left(t.backend); left > 0 {
+		return left
+	}
+	return t.lease.Kept(t.backend)
+}
 
 // Within returns a child of ctx that is canceled with ErrNoLease when the term ends, and a function that
 // releases its resources. If t is nil, it returns ctx.
@@ -93,6 +148,7 @@ func (t *PrimaryTerm) Within(ctx context.Context) (context.Context, func()) {
 func (t *PrimaryTerm) Guard(raw net.Conn) (net.Conn, error) {
 	c := &fencedConn{Conn: raw, PrimaryTerm: t}
 	c.close = sync.OnceValue(func() error {
+		c.closed.Store(true)
 		err := raw.Close() // waits for any write in progress (see internal/poll)
 		t.Leave(c)
 		return err
@@ -145,53 +201,4 @@ func (t *PrimaryTerm) logEnd(log *slog.Logger) {
 			log.Info("connections to the old primary closed", "backend", t.backend, "timeline", t.timeline)
 		}
 	})
-}
-
-// fencedConn is a TCP or Unix connection to the primary that works only while its term is valid. TLS is
-// layered on top of it, so any data buffered in tls.Conn was received while the lease was held.
-type fencedConn struct {
-	net.Conn
-	PrimaryTerm *PrimaryTerm
-	close       func() error // closes the connection once; concurrent callers wait for the first
-}
-
-// Write sends b to the primary if the term is still valid. Otherwise it closes the connection. An error alone
-// would not be enough: if the lease were renewed before the pool noticed the expiry, the connection would
-// stay open and its reader would wait forever for a response.
-func (c *fencedConn) Write(b []byte) (int, error) {
-	if !c.PrimaryTerm.Valid() {
-		_ = Abandon(c)
-		return 0, ErrNoLease
-	}
-	return c.Conn.Write(b)
-}
-
-// Read reads from the primary. If the term is no longer valid after the read, it discards the data and
-// returns ErrNoLease, because there may be a new primary by now.
-func (c *fencedConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if n > 0 && !c.PrimaryTerm.Valid() {
-		return 0, ErrNoLease
-	}
-	return n, err
-}
-
-// Close closes the connection. When it returns, no write is in progress.
-func (c *fencedConn) Close() error { return c.close() }
-
-// CloseWrite shuts down the writing side of the connection, if the lease is held.
-func (c *fencedConn) CloseWrite() error {
-	if w, ok := c.Conn.(interface{ CloseWrite() error }); ok && c.PrimaryTerm.Valid() {
-		return w.CloseWrite()
-	}
-	return ErrNoLease
-}
-
-// SyscallConn returns the raw connection, for a caller that takes over the socket.
-func (c *fencedConn) SyscallConn() (syscall.RawConn, error) {
-	sc, ok := c.Conn.(syscall.Conn)
-	if !ok {
-		return nil, errors.ErrUnsupported
-	}
-	return sc.SyscallConn()
 }

@@ -128,7 +128,7 @@ func (p *Pool) closeTerms(leaving []*PrimaryTerm) {
 //
 //  1. It closes all connections, including checked-out ones, to a backend that was removed, is being rebuilt
 //     or is no longer the primary. It does the same for a standby that went down, whose reads can run
-//     elsewhere, and for the primary when the lease ends.
+//     elsewhere, and for the primary when its term is over.
 //  2. It stops reusing the connections to a backend that was promoted, or that is no longer up for any other
 //     reason. Checked-out connections stay open until they are released. A primary that is not reported as up
 //     may still serve them, and no other server can while the cluster state names it as the primary.
@@ -143,8 +143,10 @@ func (p *Pool) reconcile() []*BackendConn {
 
 func (p *Pool) reconcileBackends() (out []*BackendConn) {
 	state := p.deps.Cluster.State()
-	if t := p.mu.term; t != nil && (state.Primary != t.backend || state.Timeline != t.timeline || !t.Valid()) {
+	if t := p.mu.term; t != nil && (state.Primary != t.backend || state.Timeline != t.timeline || t.Status() == TermOver) {
 		out = p.endTerm()
+	} else if !t.Valid() {
+		p.mu.byName[t.backend].suspendPrimaryWaiters()
 	}
 	if state == p.mu.state {
 		return out
@@ -250,6 +252,8 @@ func (p *Pool) usablePool(b cluster.Backend) (*backendPool, error) {
 		return nil, ErrRetryable
 	case bp.primary != (b.Role == cluster.RolePrimary):
 		return nil, ErrRetryable // b comes from an older cluster state
+	case bp.primary && !p.mu.term.Valid():
+		return nil, ErrNoLease
 	case !bp.primary || p.mu.term != nil:
 		return bp, nil
 	}
@@ -286,6 +290,16 @@ func (p *Pool) Term(b cluster.Backend) (t *PrimaryTerm, err error) {
 		return out
 	})
 	return t, err
+}
+
+// AwaitTerm blocks while the primary's term is suspended, or until ctx ends.
+func (p *Pool) AwaitTerm(ctx context.Context) {
+	p.mu.Lock()
+	t := p.mu.term
+	p.mu.Unlock()
+	if t != nil {
+		t.Await(ctx)
+	}
 }
 
 // retire stops all existing connections of bp from being reused. It aborts running logins, empties the

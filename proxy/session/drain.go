@@ -6,6 +6,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
+// drainKind refines router.draining.
+type drainKind uint8
+
+const (
+	drainPlain     drainKind = iota
+	drainFinishing           // the session may continue on the primary to release its locks and cursors
+	drainSuspended           // the member has no lease
+)
+
 // SetDraining sets whether the primary is draining, which means that it is paused or about to become a
 // standby. Work in progress on the primary continues, but no new work starts. The session releases its idle
 // primary connection unless it has state there. New batches wait for another connection. A read that is
@@ -23,12 +32,20 @@ func (c *Core) SetDraining(on bool) {
 	}
 }
 
+// Suspend is like SetDraining(true), but the session keeps its idle primary connection. SetDraining(false) ends it.
+func (c *Core) Suspend() { c.router.suspend() }
+
+func (pl *router) suspend() {
+	pl.setDraining(true)
+	pl.drain = drainSuspended
+}
+
 // setDraining sets whether the primary is draining, and isDraining reports it.
 func (pl *router) setDraining(on bool) {
 	if on && !pl.draining {
 		pl.rerouteRead()
 	}
-	pl.draining, pl.finishing = on, false
+	pl.draining, pl.drain = on, drainPlain
 }
 
 func (pl *router) isDraining() bool { return pl.draining }
@@ -49,6 +66,11 @@ func (c *Core) OnPrimary() bool {
 	s := c.exchange.conn(Primary)
 	return s.attached() && (s.pending() > 0 || s.bytesLeft > 0 || s.tx != pgwire.TxIdle || s.unsynced || s.input == inputCopy || s.status != serverReady ||
 		c.input.batch.open && c.input.batch.slot == Primary && c.input.batch.state == batchOnPrimary || c.input.body.left > 0 && c.input.body.to == Primary || c.input.malformed)
+}
+
+// ClientOnPrimary is like OnPrimary, but ignores internal queries. If it is false, Suspend holds back the next batch.
+func (c *Core) ClientOnPrimary() bool {
+	return c.OnPrimary() && (c.exchange.busy() == Primary || c.exchange.openOnPrimary())
 }
 
 // KeepsIdle reports whether the session holds a primary connection with no work in progress.
@@ -86,7 +108,10 @@ func (x *exchange) failDeferredTx() {
 // continuesOnPrimary reports whether the queued messages belong to a batch, transaction or COPY that is
 // already in progress on the primary. The transaction status is reliable only after all pending responses
 // have arrived.
-func (x *exchange) continuesOnPrimary() bool {
+func (x *exchange) continuesOnPrimary() bool { return x.openOnPrimary() || x.queuedCopy() }
+
+// openOnPrimary reports whether the client has begun a batch, transaction or COPY on the primary and not ended it.
+func (x *exchange) openOnPrimary() bool {
 	p := x.server[Primary]
-	return x.input.batch.state == batchOnPrimary || p.tx != pgwire.TxIdle || p.unsynced || p.input == inputCopy || x.queuedCopy()
+	return x.input.batch.state == batchOnPrimary || p.tx != pgwire.TxIdle || p.unsynced || p.input == inputCopy
 }

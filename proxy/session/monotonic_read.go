@@ -62,7 +62,9 @@ func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 	if !m.asking || number != m.number {
 		return false
 	}
-	m.asking = false
+	if m.asking = false; pl.drain == drainSuspended && !shows { // no check can succeed without a lease
+		b.visibilityFailures = 0
+	}
 	switch {
 	case shows:
 		m.unconfirmed = false

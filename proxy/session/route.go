@@ -30,8 +30,7 @@ type router struct {
 	// draining is true while no new work may start on the primary, because it is paused or about to become a
 	// standby.
 	draining bool
-	// finishing is true if the session may continue on the draining primary to release its locks and cursors.
-	finishing bool
+	drain    drainKind
 	// txSets is true if the work that cause explains has run a setter.
 	txSets bool
 

@@ -39,6 +39,7 @@ import (
 //	gone                 disconnect the client
 //	end                  end the session, as an operator does
 //	drain on|off         start or stop draining the primary
+//	suspend              let the lease expire, until drain off
 //	env KEY=VALUE...     change the environment (see fakeEnv.set); the main keys are:
 //	    choose             the standby that Choose returns
 //	    mark, round, lsn, h2  the WAL position samples
@@ -199,6 +200,8 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 	case "drain":
 		p.draining = d.HasArg("on")
 		p.core.SetDraining(p.draining)
+	case "suspend":
+		p.core.Suspend()
 	case "initial-params":
 		p.start.Params = []pgwire.Parameter{{Name: "TimeZone", Value: "UTC"}, {Name: "DateStyle", Value: "ISO"}}
 		p.core.Begin(p.start)

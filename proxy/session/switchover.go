@@ -39,10 +39,14 @@ func (c *Core) PrepareSwitchover(recent bool) (wait bool) {
 	return wait
 }
 
-func (pl *router) setFinishing(on bool) { pl.finishing = on }
+func (pl *router) setFinishing(on bool) {
+	if pl.drain = drainPlain; on {
+		pl.drain = drainFinishing
+	}
+}
 
 // mayFinish reports whether the next batch may start on the draining primary under rule 2. It may not while an earlier
 // batch may have released the last lock or cursor.
 func (pl *router) mayFinish() bool {
-	return pl.finishing && !pl.settings.mayRelease() && pl.exchange.busy() == None
+	return pl.drain == drainFinishing && !pl.settings.mayRelease() && pl.exchange.busy() == None
 }

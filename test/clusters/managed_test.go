@@ -75,8 +75,9 @@ func startManaged(t *testing.T, shop *pgtest.Server) *installation.Installation 
 	must(t, os.WriteFile(password, []byte(pgtest.Password(pgtest.MonitorUser)), 0o600))
 	must(t, giveToOwnerOf(password, shop.SocketDir))
 	in, err := installation.Start(t.Context(), installation.Programs{Proxy: binary, PCP: binary}, rig.Options{
-		Data:     "/dev/shm", // a leader exits if its disk stalls
-		Watchdog: "heartbeat: 500ms\nlease: 3s\n",
+		Data:      "/dev/shm", // a leader exits if its disk stalls
+		Watchdog:  "heartbeat: 500ms\nlease: 3s\n",
+		Tolerance: "0s",
 		Sections: fmt.Sprintf(`pool: {mode: transaction}
 clusters:
   - name: shop

@@ -55,8 +55,8 @@ func TestMain(m *testing.M) {
 const (
 	steadyWatchdog = "heartbeat: 1s\nleader_lease: 1s\nlease: 5s\n"
 	steadyFailover = "failover: {restart_wait: 1m, start_wait: 5m}\n"
-	// memory is the directory for the members' data. It is in RAM because a leader exits if its disk stalls
-	// for two seconds, which can happen on a test machine.
+	// memory is the directory for the members' data. It is in RAM because a leader exits if its disk holds up
+	// a failover, which can happen on a test machine.
 	memory = "/dev/shm"
 )
 
@@ -68,11 +68,15 @@ func start(ctx context.Context, t *testing.T, o rig.Options) *installation.Insta
 	return startWithTimers(ctx, t, o)
 }
 
-// startWithTimers is like start, but takes the watchdog's timers from o.
+// startWithTimers is like start, but takes the watchdog's timers from o. With pairWatchdog there is no tolerance,
+// which would outlast that short lease and only delay the test.
 func startWithTimers(ctx context.Context, t *testing.T, o rig.Options) *installation.Installation {
 	t.Helper()
 	if !strings.Contains(o.Sections, "failover:") {
 		o.Sections += steadyFailover
+	}
+	if strings.HasPrefix(o.Watchdog, pairWatchdog) {
+		o.Tolerance = "0s"
 	}
 	o.Data = memory
 	in := startWithin(ctx, t, o)

@@ -3,25 +3,18 @@ package failover
 import (
 	"context"
 	"errors"
-	"os"
-	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
-	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// snapshotRecipe matches the tolerated pause and the keys in the manual's section on snapshots.
-var snapshotRecipe = regexp.MustCompile("(?s)tolerate pauses of up to (\\d+) s.*?```yaml\nwatchdog:\n(.*?)(failover:\n.*?)```")
-
-// TestPausedHost follows the manual's recipe for snapshots of virtual machines. A pause of the primary's host must
+// TestPausedHost uses the long timers that 1.2.0 needed for snapshots of virtual machines. A pause of the primary's host must
 // cause no failover, whether or not that host is the leader. The loss of that host must cause one.
 func TestPausedHost(t *testing.T) {
 	pgtest.Long(t)
@@ -32,15 +25,8 @@ func TestPausedHost(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	page, err := os.ReadFile("../../docs/failover.md")
-	must(err)
-	recipe := snapshotRecipe.FindStringSubmatch(string(page))
-	if recipe == nil {
-		t.Fatalf("the manual does not match %s", snapshotRecipe)
-	}
-	pause, err := time.ParseDuration(recipe[1] + "s")
-	must(err)
-	in := startWithTimers(ctx, t, rig.Options{Watchdog: strings.ReplaceAll(recipe[2], "  ", ""), Sections: recipe[3]})
+	const pause = 5 * time.Second
+	in := startWithTimers(ctx, t, rig.Options{Watchdog: "heartbeat: 8s\nlease: 40s\n", Sections: "failover: {hung_after: 10s}\n"})
 	writes := func() {
 		t.Helper()
 		await.Until(t, "a client commits through the virtual IP", func(ctx context.Context) error {
@@ -118,12 +104,8 @@ func TestPausedHost(t *testing.T) {
 
 // pauseHost suspends all processes of h and drops its traffic for the duration d, as a hypervisor does.
 func pauseHost(h *rig.Host, d time.Duration) error {
-	signal := func(sig syscall.Signal) error {
-		pids, err := h.Net.Processes()
-		return errors.Join(err, pgserver.Signal(pids, sig))
-	}
 	end := time.After(d)
-	err := errors.Join(signal(syscall.SIGSTOP), h.Net.Cut())
+	err := errors.Join(h.Freeze(), h.Net.Cut())
 	<-end
-	return errors.Join(err, h.Net.Heal(), signal(syscall.SIGCONT))
+	return errors.Join(err, h.Net.Heal(), h.Thaw())
 }

@@ -45,7 +45,9 @@ func (m *member) startAddress() {
 // wantsAddress reports whether this member should have the virtual IP on its host now.
 func (m *member) wantsAddress() bool {
 	a := m.state.Address(m.ownAddress())
-	return a != nil && a.Holder == m.name && (m.clock().Before(m.holder.End()) || m.sim.mutant == addressWithoutLease)
+	kept, _ := m.holder.Kept()
+	keeps := m.address.until > 0 && m.clock().Before(kept)
+	return a != nil && a.Holder == m.name && (m.clock().Before(m.holder.End()) || keeps || m.sim.mutant == addressWithoutLease)
 }
 
 // keepAddress renews the virtual IP if this member should have it, and otherwise removes it.

@@ -233,7 +233,7 @@ func (m *member) input() failover.Input {
 		Backends: m.sim.specs(), Rule: m.sim.shape.rule,
 		Mode: failover.ModeManaged, Retries: healthRetries, Interval: m.sim.keys.ProbeInterval, Timeout: m.sim.keys.ProbeTimeout, Lease: m.sim.keys.Lease,
 		StartWait: 10 * time.Second, RestartWait: 2 * time.Second, PromoteWait: 5 * time.Second,
-		StopWait: 4 * time.Second, HungAfter: m.sim.keys.HungAfter, Drain: 500 * time.Millisecond,
+		StopWait: 4 * time.Second, HungAfter: m.sim.keys.HungAfter, Drain: 500 * time.Millisecond, Tolerance: m.sim.keys.Tolerance,
 	}
 	for _, id := range m.raft.voters() {
 		in.Voters = append(in.Voters, name(id))

@@ -31,7 +31,7 @@ func drawTimers(seed uint64) timing.Settings {
 	return timing.Settings{
 		Heartbeat: millis(150, 600), Lease: millis(400, 5000),
 		ProbeInterval: millis(300, 2000), ProbeTimeout: millis(300, 2000),
-		HungAfter: millis(2000, 6000), FenceAfter: millis(3000, 12000),
+		HungAfter: millis(2000, 6000), FenceAfter: millis(3000, 12000), Tolerance: max(millis(-2000, 4000), 0),
 	}
 }
 
@@ -39,6 +39,14 @@ func drawTimers(seed uint64) timing.Settings {
 func withDrift(d time.Duration) time.Duration { return d * 102 / 100 }
 
 // The following bounds of the rules are computed from the keys and not from timing.Timers, which is under test.
+
+// giveUpBound returns how long a silent member is waited for.
+func (s *sim) giveUpBound() time.Duration {
+	if s.keys.Tolerance == 0 {
+		return 0
+	}
+	return s.keys.Tolerance + 2*time.Second
+}
 
 // confirmBound returns how long a confirmation from the leader stays valid (S3).
 func (s *sim) confirmBound() time.Duration { return withDrift(s.keys.Lease) }
@@ -51,12 +59,16 @@ func (s *sim) reachBound() time.Duration {
 
 // fenceBound returns how long the recorded primary may accept writes while its host is cut off (S7).
 func (s *sim) fenceBound() time.Duration {
-	return withDrift(s.keys.FenceAfter) + s.keys.Lease - timing.DefaultLease + fenceTakes
+	return withDrift(max(s.keys.FenceAfter, s.giveUpBound())) + s.keys.Lease - timing.DefaultLease + fenceTakes
 }
 
 // formerBound returns how long a former holder may keep the virtual IP (S8). It keeps the IP until it learns of the
 // new holder, or until first its lease and then the IP's lifetime expire.
-func (s *sim) formerBound() time.Duration { return 3*time.Second + s.keys.Lease + addressLives }
+func (s *sim) formerBound() time.Duration {
+	return 3*time.Second + max(s.keys.Lease, s.giveUpBound()) + addressLives
+}
 
 // apartBound returns how long the holder of the virtual IP may be cut off from a primary that all other members reach.
-func (s *sim) apartBound() time.Duration { return s.reachBound() + s.keys.ProbeInterval }
+func (s *sim) apartBound() time.Duration {
+	return s.reachBound() + s.keys.ProbeInterval + s.giveUpBound()
+}

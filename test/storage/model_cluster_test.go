@@ -70,7 +70,7 @@ func startModelHosts(t *testing.T, o rig.Options) *modelCluster {
 	}
 	c, err := rig.New(ctx, rig.Options{
 		Servers: o.Servers, Witness: o.Witness, Dir: dir, Binary: built.Proxy, PCP: built.PCP,
-		Watchdog: "heartbeat: 1s\nleader_lease: 1s\nlease: 3s\n" + o.Watchdog, Sections: "failover: {start_wait: 5m}\n",
+		Watchdog: "heartbeat: 1s\nleader_lease: 1s\nlease: 3s\n" + o.Watchdog, Sections: "failover: {start_wait: 5m}\n", Tolerance: "0s",
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -16,6 +16,10 @@ type Holder struct {
 	timeline     uint32
 	diskTerm     uint64
 	primaryUntil time.Time // end of the permission to send to primary
+	// kept and primaryKept are when the member gives up its virtual IPs and its connections to primary, unless the
+	// lease lasts longer. They are zero without a tolerance.
+	kept, primaryKept time.Time
+	tenure            uint64
 }
 
 // Accept returns h extended by a grant. requestedAt is when this member sent the request, and applied is the
@@ -36,11 +40,15 @@ func (h Holder) Accept(g Grant, requestedAt time.Time, applied *cluster.State) H
 		return h
 	}
 	end := requestedAt.Add(shrunk(g.Length))
-	h.end = later(h.end, end)
+	h.end, h.kept = later(h.end, end), time.Time{}
+	if d := applied.Timers().GiveUp(); d > 0 {
+		h.kept = requestedAt.Add(shrunk(d))
+	}
 	if g.Primary == "" || !hasPrimary(applied, g.Primary, g.Timeline, g.Holding) {
 		return h
 	}
 	h.primary, h.timeline, h.diskTerm, h.primaryUntil = g.Primary, g.Timeline, g.Holding, later(h.primaryUntil, end)
+	h.primaryKept = h.kept
 	return h
 }
 
@@ -49,14 +57,28 @@ func (h Holder) Accept(g Grant, requestedAt time.Time, applied *cluster.State) H
 // the barrier, the phase in which members must stop using the primary.
 func (h Holder) Apply(applied *cluster.State) Holder {
 	if h.primary != "" && !hasPrimary(applied, h.primary, h.timeline, h.diskTerm) {
-		h.primary, h.timeline, h.diskTerm, h.primaryUntil = "", 0, 0, time.Time{}
+		return h.Revoke()
 	}
 	return h
 }
 
+// Revoke returns h without its lease on the primary, and with a new Tenure. Use it if the member may have missed a
+// cluster state, because that state may have been a barrier.
+func (h Holder) Revoke() Holder {
+	return Holder{term: h.term, end: h.end, kept: h.kept, tenure: h.tenure + 1}
+}
+
+// Tenure returns a number that stays the same only while one primary stays in office. It shows a failover that was
+// given up, although the cluster state has the same primary before and after it.
+func (h Holder) Tenure() uint64 { return h.tenure }
+
+// Kept returns until when the member may keep its virtual IPs without a lease, and until when its connections to the
+// primary may wait for one. Neither time permits any traffic with the primary.
+func (h Holder) Kept() (addresses, connections time.Time) { return h.kept, h.primaryKept }
+
 // Expire returns a Holder that has no lease but still remembers the highest Raft term. Use it if time has
 // passed that the monotonic clock did not count, as when the machine was suspended.
-func (h Holder) Expire() Holder { return Holder{term: h.term} }
+func (h Holder) Expire() Holder { return Holder{term: h.term, tenure: h.tenure + 1} }
 
 // Until returns the time until which this member may send to the backend as the primary on the given
 // timeline. It returns the zero time if the lease does not name that backend and timeline.

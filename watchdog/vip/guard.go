@@ -31,7 +31,7 @@ type guard struct {
 	failures      failureLog
 	defendLimiter *rate.Limiter
 
-	holds atomic.Bool // true while this host holds the address; set by the keeper
+	holds atomic.Bool // true while this host holds the address with a lease; set by the keeper
 	// memberHadIt is true if some member is known to have held the address. This member then acquires the
 	// address even if a host outside the cluster claims it.
 	memberHadIt atomic.Bool

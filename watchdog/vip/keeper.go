@@ -76,6 +76,10 @@ type keeper struct {
 	lastConflict time.Time
 	// pendingRemoval is the interface from which removing the address failed, or nil.
 	pendingRemoval *iface
+	// carrierLost is when the keeper first found the interface without a carrier, or zero while it has one.
+	carrierLost time.Time
+	// mayHaveClients is true from acquiring the address until Deps.Leaving was called for its reassignment.
+	mayHaveClients bool
 }
 
 func newKeeper(h *Holder, i int, kern kernel) *keeper {
@@ -135,6 +139,12 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	}
 	until := k.holder.deps.Wanted(k.cfg.Address)
 	wanted := now.Before(until)
+	kept, withoutCarrier := k.kept()
+	if p.carrier {
+		k.carrierLost = time.Time{}
+	} else if k.carrierLost.IsZero() {
+		k.carrierLost = now
+	}
 	next := now.Add(time.Minute)
 	if k.pendingRemoval != nil {
 		k.remove(*k.pendingRemoval)
@@ -144,17 +154,24 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 		k.release("the interface was removed or replaced")
 	}
 	if k.held && k.cfg.Mode != ModeHooks && now.Sub(k.renewed) >= staleAfter {
-		k.release("it was not renewed in time: this process was paused, or the kernel did not respond")
-		k.lapsedLeaseEnd = until // the address may have moved to another member in the meantime
+		k.guard.holds.Store(false)
+		if !now.Before(kept) || !k.set(k.iface) {
+			k.release("it was not renewed in time: this process was paused, or the kernel did not respond")
+			k.lapsedLeaseEnd = until // the address may have moved to another member in the meantime
+		}
 	}
 	if !k.lastConflict.IsZero() && now.Sub(k.lastConflict) >= conflictTTL {
 		k.clearConflict()
 	}
 	switch {
-	case !wanted && k.held:
+	case !wanted && k.held && !now.Before(kept), until.IsZero() && k.mayHaveClients:
 		k.notifyAndRelease("the lease ended or the address was reassigned")
-	case !p.carrier && k.held:
+		k.mayHaveClients = !until.IsZero()
+	case !p.carrier && k.held && now.Sub(k.carrierLost) >= withoutCarrier:
 		k.release("the interface has no carrier")
+	case k.held && (!wanted || !p.carrier):
+		k.guard.holds.Store(false)
+		next = earlier(k.renew(now, later(until, kept)), now.Add(retryEvery))
 	case !wanted || !p.carrier:
 	case !k.held && !until.After(k.lapsedLeaseEnd):
 		next = now.Add(retryEvery)
@@ -164,7 +181,7 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 		k.acquire(ctx, p)
 		return time.Now()
 	default:
-		if k.iface != p && k.cfg.Mode != ModeHooks {
+		if resumes := !k.guard.holds.Swap(true); (resumes || k.iface != p) && k.cfg.Mode != ModeHooks {
 			k.followInterfaceChange(p)
 		}
 		next = k.renew(now, until)
@@ -173,6 +190,20 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 		next = earlier(next, k.lastConflict.Add(conflictTTL))
 	}
 	return next
+}
+
+// kept calls Deps.Kept if the address is held.
+func (k *keeper) kept() (until time.Time, withoutCarrier time.Duration) {
+	if !k.held || k.holder.deps.Kept == nil {
+		return time.Time{}, 0
+	}
+	return k.holder.deps.Kept(k.cfg.Address)
+}
+
+// permitted reports whether the address may be on the interface now.
+func (k *keeper) permitted() bool {
+	kept, _ := k.kept()
+	return time.Now().Before(later(k.holder.deps.Wanted(k.cfg.Address), kept))
 }
 
 // acquire tries to add the address to the interface. If no member is known to have held the address, it first
@@ -241,11 +272,11 @@ func (k *keeper) probe(ctx context.Context, p iface, memberHadIt bool) (free boo
 	}
 }
 
-// set adds the address to the interface or renews its lifetime, if the address is still wanted. It reports
+// set adds the address to the interface or renews its lifetime, if that is still permitted. It reports
 // whether that succeeded.
 func (k *keeper) set(p iface) bool {
 	now := time.Now()
-	if !now.Before(k.holder.deps.Wanted(k.cfg.Address)) {
+	if !k.permitted() {
 		return false
 	}
 	if err := k.kernel.set(k.addr, p.index); err != nil {
@@ -255,7 +286,7 @@ func (k *keeper) set(p iface) bool {
 	k.renewed = now
 	k.failures.recovered()
 	// Check the lease again, because the process may have been paused or the netlink call may have been slow.
-	if !time.Now().Before(k.holder.deps.Wanted(k.cfg.Address)) {
+	if !k.permitted() {
 		k.remove(p)
 		return false
 	}
@@ -264,7 +295,7 @@ func (k *keeper) set(p iface) bool {
 
 // markHeld records that the address is held, restarts the announcement schedule and triggers the up command.
 func (k *keeper) markHeld(p iface) {
-	k.held, k.iface, k.taken = true, p, time.Now()
+	k.held, k.mayHaveClients, k.iface, k.taken = true, true, p, time.Now()
 	k.announced, k.nextAnnounce = 0, k.taken
 	k.log.Info("virtual IP acquired")
 	k.holder.metrics.held.WithLabelValues(k.cfg.Address).Set(1)
@@ -276,8 +307,8 @@ func (k *keeper) markHeld(p iface) {
 	}
 }
 
-// followInterfaceChange handles a change of the interface, such as a new MAC address, while the virtual IP is
-// held. It restarts the announcements but keeps the address, so connections survive.
+// followInterfaceChange handles a change of the interface, such as a new MAC address, or the end of a
+// silence. It restarts the announcements but keeps the address, so connections survive.
 func (k *keeper) followInterfaceChange(p iface) {
 	k.iface = p
 	k.closeSocket()
@@ -309,9 +340,9 @@ func (k *keeper) renew(now, until time.Time) time.Time {
 		}
 		renew = k.renewed.Add(renewEvery)
 	}
-	k.announceIfDue()
 	next := earlier(renew, until)
-	if k.socket != nil {
+	if k.socket != nil && k.guard.holds.Load() && time.Now().Before(k.holder.deps.Wanted(k.cfg.Address)) {
+		k.announceIfDue()
 		next = earlier(next, k.nextAnnounce)
 	}
 	return next
@@ -366,10 +397,10 @@ func (k *keeper) clearConflict() {
 	k.updateLink(func(l *cluster.Link) { l.Foreign = "" })
 }
 
-// notifyAndRelease releases the address. If the address is held, it first calls Deps.Leaving, which is the
+// notifyAndRelease releases the address. If it may have clients, it first calls Deps.Leaving, which is the
 // last chance to send data from that address.
 func (k *keeper) notifyAndRelease(why string) {
-	if k.held && k.holder.deps.Leaving != nil {
+	if k.mayHaveClients && k.holder.deps.Leaving != nil {
 		k.holder.deps.Leaving(k.cfg.Address)
 	}
 	k.release(why)
@@ -414,6 +445,13 @@ func (k *keeper) closeSocket() {
 
 func (k *keeper) updateLink(change func(*cluster.Link)) {
 	k.holder.updateLinks(func(i int) bool { return i == k.index }, change)
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
 }
 
 func earlier(a, b time.Time) time.Time {

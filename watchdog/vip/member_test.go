@@ -59,6 +59,8 @@ type statusLine struct {
 //
 //	want ADDRESS DURATION  hold a lease for that long; 0 ends the lease
 //	keep ADDRESS           hold a lease that is renewed continuously
+//	tolerate DURATION      set both results of Deps.Kept
+//	reassign ADDRESS       give the address to another member
 //	hardware ADDR...       set the MAC addresses of the members
 //	given yes|no           set the result of Deps.Given
 //	files N                limit the number of open files
@@ -69,7 +71,7 @@ func memberMain(text string) error {
 	}
 	var mu sync.Mutex
 	until, hardware, given, changed := map[string]time.Time{}, []string(nil), false, make(chan struct{})
-	kept := map[string]bool{}
+	kept, tolerance := map[string]bool{}, time.Duration(0)
 	reg := prometheus.NewRegistry()
 	h, err := New(cfgs, Deps{
 		Wanted: func(a string) time.Time {
@@ -80,6 +82,15 @@ func memberMain(text string) error {
 			}
 			return until[a]
 		},
+		Kept: func(a string) (time.Time, time.Duration) {
+			mu.Lock()
+			defer mu.Unlock()
+			if tolerance == 0 {
+				return time.Time{}, 0
+			}
+			return until[a].Add(tolerance), tolerance
+		},
+		Leaving: func(string) { fmt.Fprintln(os.Stderr, "ends its sessions") },
 		Changed: func() <-chan struct{} {
 			mu.Lock()
 			defer mu.Unlock()
@@ -118,6 +129,10 @@ func memberMain(text string) error {
 			case "want":
 				d, _ := time.ParseDuration(words[2])
 				until[words[1]], kept[words[1]] = time.Now().Add(d), false
+			case "tolerate":
+				tolerance, _ = time.ParseDuration(words[1])
+			case "reassign":
+				until[words[1]], kept[words[1]] = time.Time{}, false
 			case "hardware":
 				hardware = words[1:]
 			case "given":

@@ -24,11 +24,15 @@ type Deps struct {
 	// Config.Address. A zero or past time means that it should not hold it. The result is compared with
 	// time.Now, so it must have a monotonic clock reading.
 	Wanted func(address string) time.Time
+	// Kept returns until when an address that is already held stays, although Wanted has passed. It is neither announced
+	// nor defended then. withoutCarrier is how long it stays on an interface that has no carrier. Kept may be nil.
+	Kept func(address string) (until time.Time, withoutCarrier time.Duration)
 	// Changed returns a channel that is closed when an address may have become wanted or unwanted. It need
 	// not be closed when a lease is merely extended.
 	Changed func() <-chan struct{}
 	// Leaving is called before an address is removed because it is no longer wanted or because Run is ending.
-	// It is the last chance to send data from that address, and the removal waits for it. Leaving may be nil.
+	// It is the last chance to send data from that address, and the removal waits for it. It is also called when Wanted
+	// becomes zero for an address that was removed earlier. Leaving may be nil.
 	Leaving func(address string)
 	// Hardware returns the MAC addresses from the members' reports. The Holder remembers every address that
 	// was ever returned, so it still recognizes a dead or frozen member that a new leader does not know yet.

@@ -28,5 +28,11 @@ func (h *Host) Attach(other *Lab, name, address string) (Cable, error) {
 // Pull unplugs the cable, so that the interface has no carrier.
 func (c Cable) Pull() error { return c.port.Carrier(false) }
 
+// Mute makes the switch forward nothing on the cable, which keeps its carrier.
+func (c Cable) Mute() error { return c.port.Cut() }
+
+// Unmute undoes Mute.
+func (c Cable) Unmute() error { return c.port.rejoin() }
+
 // Plug undoes Pull.
 func (c Cable) Plug() error { return c.port.Carrier(true) }

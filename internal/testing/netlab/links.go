@@ -36,7 +36,15 @@ func (h *Host) Heal() error {
 	if err := h.Carrier(true); err != nil {
 		return err
 	}
-	err := h.onPort(func(port netlink.Link) error {
+	if err := h.rejoin(); err != nil {
+		return err
+	}
+	return h.healFrom()
+}
+
+// rejoin undoes Cut.
+func (h *Host) rejoin() error {
+	return h.onPort(func(port netlink.Link) error {
 		br, err := netlink.LinkByName(h.bridge())
 		if err != nil {
 			return fmt.Errorf("find bridge: %w", err)
@@ -49,10 +57,6 @@ func (h *Host) Heal() error {
 		}
 		return nil
 	})
-	if err != nil {
-		return err
-	}
-	return h.healFrom()
 }
 
 // Throttle limits the host's bandwidth in each direction to the given kilobits per second. 0 removes the

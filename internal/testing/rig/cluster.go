@@ -69,6 +69,10 @@ type Options struct {
 	Env      []string          // additional environment variables for all servers and members
 	Disk     int64             // size in bytes of each host's own disk; with 0, hosts use this machine's disk
 
+	// Tolerance is the value of failover.tolerance. It must be empty for 1.2.0 and older, which do not know the key.
+	// If it is set, a failover section in Sections must have YAML's flow style.
+	Tolerance string
+
 	// Watched installs the event trigger in the application database.
 	Watched bool
 

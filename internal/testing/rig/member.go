@@ -97,8 +97,21 @@ log: {level: %s}
 			}
 		}
 	}
-	b.WriteString(c.o.Sections)
+	b.WriteString(c.o.sections())
 	return errors.Join(h.writeCredentials(), c.bin.WriteFile(h.Config, b.String()))
+}
+
+// sections returns o.Sections with o.Tolerance.
+func (o *Options) sections() string {
+	const failover = "failover: {"
+	if o.Tolerance == "" {
+		return o.Sections
+	}
+	key := failover + "tolerance: " + o.Tolerance
+	if strings.Contains(o.Sections, failover) {
+		return strings.Replace(o.Sections, failover, key+", ", 1)
+	}
+	return key + "}\n" + o.Sections
 }
 
 // indented indents each line of keys, so that the lines can be placed in a YAML section.

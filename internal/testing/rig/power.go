@@ -50,6 +50,12 @@ func (h *Host) SwitchOn() (err error) {
 	return errors.Join(err, h.startMember())
 }
 
+// Freeze stops all processes on the host with SIGSTOP. Its kernel and its clock keep running.
+func (h *Host) Freeze() error { return h.signalAll(syscall.SIGSTOP) }
+
+// Thaw undoes Freeze.
+func (h *Host) Thaw() error { return h.signalAll(syscall.SIGCONT) }
+
 // signalAll sends sig to all processes on the host.
 func (h *Host) signalAll(sig syscall.Signal) error {
 	for range 2 { // the second pass finds the children that were forked during the first

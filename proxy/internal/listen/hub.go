@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/timing"
 	"github.com/pgproxy/pgproxy/proxy/backend"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -25,9 +26,9 @@ const (
 	minListenRetry = 100 * time.Millisecond
 	maxListenRetry = 5 * time.Second
 	// pingInterval is how often a connection without traffic is checked.
-	pingInterval = 10 * time.Second
+	pingInterval = timing.LongestStall
 	// sendTimeout is the timeout for sending queries on the connection.
-	sendTimeout = 5 * time.Second
+	sendTimeout = timing.LongestStall
 )
 
 // Hub implements LISTEN for transaction mode. It keeps one shared connection for each database in which

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
 // Routing is the immutable view of the cluster that load balancing uses. It is rebuilt when its inputs
@@ -34,10 +35,14 @@ type PrimaryAvailability uint8
 const (
 	// PrimaryAbsent means that no primary is up or that this member has no lease on it. The WAL position of
 	// recent writes is then unknown.
-	PrimaryAbsent  PrimaryAvailability = iota
-	PrimaryBlocked                     // the primary accepts no new work, so its share of the reads goes to standbys
+	PrimaryAbsent    PrimaryAvailability = iota
+	PrimarySuspended                     // the lease has expired, but may return in time, so reads still wait for their user's writes
+	PrimaryBlocked                       // the primary accepts no new work, so its share of the reads goes to standbys
 	PrimaryOpen
 )
+
+// Leased reports whether this member knows that no other server is the primary.
+func (a PrimaryAvailability) Leased() bool { return a == PrimaryBlocked || a == PrimaryOpen }
 
 // Availability returns whether sessions can use the primary. Unlike Routing, it follows a new cluster state or a
 // granted lease at once, as the pools do. Otherwise a read could wait for a primary that is known to be down, or miss
@@ -59,6 +64,9 @@ func (c *Cluster) availabilityIn(state *cluster.State) (PrimaryAvailability, tim
 	}
 	switch remaining := c.Lease.Left(state.Primary); {
 	case remaining <= 0:
+		if l, ok := c.Lease.(pool.TolerantLease); ok && l.Kept(state.Primary) > 0 {
+			return PrimarySuspended, 0
+		}
 		return PrimaryAbsent, 0
 	case state.PrimaryBlocked():
 		return PrimaryBlocked, remaining

@@ -69,6 +69,14 @@ var provoke = map[string]func(*situation){
 	"synchronous_not_in_effect": func(s *situation) { s.deps.Synchronous = func() bool { return true } },
 	"member_lost":               func(s *situation) { s.membership.Members[1].State = "lost" },
 	"agent":                     func(s *situation) { s.h2.Local.Trouble = mark },
+	"member_silent": func(s *situation) {
+		s.membership.Members[1].State, s.membership.Members[1].Tolerated = "lost", true
+	},
+	"often_silent": func(s *situation) {
+		for i := range cluster.FrequentSilences {
+			s.state.Silences = append(s.state.Silences, cluster.Silence{Member: "h2", At: time.Now().Add(time.Duration(i-60) * time.Second)})
+		}
+	},
 	"node_down": func(s *situation) {
 		s.state.Backends[1].Status, s.probe = cluster.StatusDown, cluster.Observation{}
 		s.state.Events = []cluster.Event{{Kind: cluster.EventNodeDown, Backend: "h2", Reason: mark}}

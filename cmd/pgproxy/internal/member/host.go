@@ -42,6 +42,7 @@ func (m *member) completeReport(r *cluster.Report) {
 	if cfgs, links := m.addresses.Links(); len(links) > 0 {
 		m.addReadStatus(cfgs, links)
 		m.missing.complete(links, m.holdUntil)
+		m.noteOffline(links)
 		r.Links = links
 	}
 }
@@ -92,7 +93,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		Digest:             m.digest,
 		Shared:             m.sharedDocument, Reversed: m.reportReversal, Login: m.logInToOwnServer,
 		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
-		Bounds:  func() agent.Bounds { return m.running().agent() },
+		Bounds:  m.agentBounds,
 		Logger:  m.main.log, Registerer: registry,
 	})
 	return err
@@ -112,7 +113,7 @@ func (m *member) caughtUpState() *cluster.State {
 func (m *member) newAddresses(registry prometheus.Registerer) error {
 	var err error
 	m.addresses, err = vip.NewGroup(m.virtualIPs(m.cfg), vip.Deps{
-		Wanted: m.holdUntil, Changed: m.holdChanged, Leaving: m.onAddressMoved, Hardware: m.main.watchdog.Hardware,
+		Wanted: m.holdUntil, Kept: m.keepUntil, Changed: m.holdChanged, Leaving: m.onAddressMoved, Hardware: m.main.watchdog.Hardware,
 		Given:  m.assignedBeforeStart,
 		Logger: m.log, Registerer: registry,
 	})

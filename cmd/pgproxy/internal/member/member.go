@@ -86,6 +86,7 @@ type member struct {
 	namesMain              atomic.Bool // true if main has backends and is not the only cluster
 	lag                    lagTracker
 	missing                missingAddresses
+	offline                offlineLinks
 	interfaces             interfaceWatch
 	notifyFailures         logthrottle.Throttle
 	changes                notify.Notifier      // notified when the cluster state or the lease changes

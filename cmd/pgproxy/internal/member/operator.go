@@ -234,7 +234,7 @@ func (s *stack) watchdogStatus(ctx context.Context) pcp.WatchdogStatus {
 	}
 	for _, member := range status.Members {
 		out.Members = append(out.Members, pcp.MemberStatus{
-			Name: member.Name, Address: member.Address, Witness: member.Witness, State: string(member.State),
+			Name: member.Name, Address: member.Address, Witness: member.Witness, State: string(member.State), Tolerated: member.Tolerated,
 		})
 	}
 	return out

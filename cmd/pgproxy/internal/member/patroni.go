@@ -67,6 +67,10 @@ func (l patroniLease) Left(backend string) time.Duration {
 	return min(l.lease.Left(backend), l.patroni.Left(backend))
 }
 
+func (l patroniLease) Kept(backend string) time.Duration {
+	return min(l.lease.Kept(backend), l.patroni.Left(backend))
+}
+
 // patroniReport returns what this member has heard from Patroni, or nil if it does not follow Patroni.
 func (s *stack) patroniReport() *cluster.PatroniReport {
 	if s.patroni == nil {

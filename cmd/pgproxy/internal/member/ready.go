@@ -144,7 +144,7 @@ func (s *stack) checkReady() error {
 			return errors.New("an event loop is stalled")
 		}
 	}
-	if since := s.public.LeaseEnd(); time.Since(since) >= pcp.CutOffAfter {
+	if since := s.public.LeaseEnd(); !s.public.HasMajority() {
 		return fmt.Errorf("no majority since %s UTC", since.UTC().Format(time.DateTime))
 	}
 	state := s.public.Cluster.State()

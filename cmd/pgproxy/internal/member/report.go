@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
@@ -276,6 +277,8 @@ func decisionKey(results []cluster.ProbeResult) string {
 
 // lease adapts the watchdog to the lease interface of package proxy.
 type lease struct{ *watchdog.Watchdog }
+
+var _ pool.TolerantLease = lease{}
 
 func (l lease) Changed() <-chan struct{} { return l.LeaseChanged() }
 

@@ -210,6 +210,7 @@ func (s *stack) newWatchdog(id *identity.Identity) (*watchdog.Watchdog, error) {
 	return watchdog.New(cfg, watchdog.Deps{
 		Name: s.cfg.Name, DataDir: s.cfg.DataDir, Identity: id, Witness: s.cfg.Witness(), StartWait: s.cfg.Failover.StartWait,
 		Report: s.report, Probe: s.probe, Cancel: s.member.cancel, Operate: s.operate, Offer: s.member.offer, CheckFounder: s.founderCheck(),
+		DiskWait: func() time.Duration { return s.running.Load().Failover.DiskWait },
 		ProbeAll: probeAll, Logger: s.log, Registerer: s.registry,
 	})
 }

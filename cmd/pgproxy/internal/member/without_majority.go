@@ -18,10 +18,15 @@ type shownCluster struct {
 
 // State implements pcp.Cluster.
 func (c shownCluster) State() *cluster.State {
-	if time.Since(c.leaseEnd()) >= pcp.CutOffAfter {
-		return c.LastKnownState()
+	if !c.LeaseEnd().IsZero() {
+		return c.Watchdog.State()
 	}
-	return c.Watchdog.State()
+	shown := *c.Watchdog.State()
+	if time.Since(c.leaseEnd()) >= pcp.CutOffAfter {
+		shown = *c.LastKnownState()
+	}
+	shown.Tolerance = 0 // a member that has not had a lease is in no silence
+	return &shown
 }
 
 // founderCheck returns the value of watchdog.Deps.CheckFounder.
