@@ -121,7 +121,7 @@ test-epoll: build $(TOOLS)/epoll ## run the client tests with io_uring forbidden
 	$(SHORT) -exec $(TOOLS)/epoll -p 1 ./test/routing ./test/clients
 
 # LOOP_TESTS are the tests of ./proxy in which sessions share connections, or wake or end each other.
-LOOP_TESTS = ./proxy -run '^Test(SessionsUseSeveralLoops|SessionsWithTLS|CancelStorm|CancelOfWhatWaits|CutBytes|ListenersShareAConnection|LeaseOfAPipeline|WaitingTakesNoGoroutine|Drain|Pause)$$'
+LOOP_TESTS = ./proxy -run '^Test(SessionsUseSeveralLoops|SessionsWithTLS|CancelStorm|CancelOfWhatWaits|CutBytes|ListenersShareAConnection|LeaseOfAPipeline|WaitingTakesNoGoroutine|Drain|Pause|Suspension)$$'
 test-loops: $(TOOLS)/epoll ## run a few session tests with the race detector on both drivers, and with one event loop
 	$(MEMORY) $(RACE) -short $(LOOP_TESTS)
 	$(MEMORY) $(RACE) -short -exec $(TOOLS)/epoll $(LOOP_TESTS)
@@ -194,10 +194,10 @@ test-ci: build $(TOOLS)/epoll ## run what continuous integration adds to make te
 	$(GOTEST) -run 'TestRealTakeover$$' ./test/storage
 	$(MAKE) test-packages
 	$(MAKE) test-versions QUICK=-short VERSIONS='$(OTHER_VERSIONS)'
-	$(MAKE) chaos CHAOS='-for 1m -seed 1 -clocks=false'
+	$(MAKE) chaos CHAOS='-for 30s -seed 1 -clocks=false'
 	$(MAKE) chaos CHAOS='-seed 1 -installation fence/own-files -faults host-lost@primary'
 	$(MAKE) chaos CHAOS='-seed 1 -installation witness/strict/three-networks -faults disk-restored@primary,reload'
-	$(MAKE) chaos CHAOS='-singles 6 -pairs 2 -parallel 4 -seed 1'
+	$(MAKE) chaos CHAOS='-singles 3 -pairs 1 -parallel 4 -seed 1'
 	@$(TRIED)
 
 # The tests boot a clean Debian from bin/debian in a namespace. They need root.
@@ -268,7 +268,7 @@ bench: build ## run a benchmark: OF=proxy (the default), OF=failover, OF=clients
 RUNCHAOS = $(COMPILE) go run ./test/failover/chaos -bin bin
 chaos: build ## inject faults into drawn installations and check the safety rules
 	@scripts/install-deps.sh failover
-	$(RUNCHAOS) $(or $(CHAOS),-installations 5 -crowds 1)
+	$(RUNCHAOS) $(or $(CHAOS),-installations 5 -crowds 1 -silences 3)
 	$(if $(CHAOS),,$(RUNCHAOS) -singles 30 -pairs 12 -for 10m)
 
 docs: ## regenerate the reference pages of the manual

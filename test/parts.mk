@@ -133,7 +133,7 @@ part-drbd: build deps-test deps-failover packages-deps
 part-chaos:
 	$(MAKE) chaos CHAOS='-for 2m -seed 1 -clocks=false -async'
 	$(MAKE) chaos CHAOS='-day -clocks=false -rounds 10 -seed 1'
-	$(MAKE) chaos CHAOS='-crowds 1 -seed 1'
+	$(MAKE) chaos CHAOS='-crowds 1 -silences 3 -seed 1'
 
 # Each run draws other installations.
 part-installations:

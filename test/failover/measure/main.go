@@ -109,7 +109,7 @@ func run(ctx context.Context) error {
 // choose returns the scenarios named by -scenario. Without that flag, it returns all scenarios for which the
 // cluster has enough servers.
 func choose(o options) ([]scenario.Scenario, error) {
-	all := scenario.All()
+	all := append(scenario.All(), scenario.Tolerances()...)
 	if o.synchronous {
 		all = scenario.Synchronous()
 	}

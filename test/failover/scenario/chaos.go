@@ -70,6 +70,9 @@ type Chaos struct {
 	plan  *site.Plan // nil unless the installation is drawn
 	key   differingKey
 	slots *slotWatch // nil unless the installation has a subscriber
+
+	tolerance time.Duration // failover.tolerance of the drawn installation
+	harm      error         // the violations of rule 20 so far
 }
 
 // NewChaos returns a Chaos for the given seed. It draws from the faults named in only, or from all faults if
@@ -324,7 +327,7 @@ func (r *Run) membersVote(ctx context.Context) error {
 // can be restored.
 func (c *Chaos) End(ctx context.Context, cluster *rig.Cluster) error {
 	r := &Run{Cluster: cluster, Log: c.Log, At: time.Now()}
-	if err := errors.Join(c.keepsRows(ctx, r, c.writers), c.key.checkReported()); err != nil || !c.Day {
+	if err := errors.Join(c.keepsRows(ctx, r, c.writers), c.key.checkReported(), c.harm); err != nil || !c.Day {
 		return err
 	}
 	return c.checkBackup(ctx, r)

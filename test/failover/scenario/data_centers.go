@@ -115,9 +115,12 @@ func (c *Chaos) waitWithSites(s injection, hosts []*rig.Host, primary *rig.Host)
 func (c *Chaos) outageLimit(all []injection) time.Duration {
 	loss := slices.Contains(wholeSite, all[0].name) || all[0].name == "host-lost" || all[0].name == "server-killed"
 	if c.plan.Site.HasSites() && c.key.host == nil && len(all) == 1 && loss {
-		return writesReturnWithSites
+		if all[0].name == "server-killed" { // a crash does not wait for the tolerance
+			return writesReturnWithSites
+		}
+		return writesReturnWithSites + c.tolerance
 	}
-	return writesReturn
+	return writesReturn + c.slowerBy()
 }
 
 // returnPrimary remedies the problem site_majority. Of two sites, the first one has the majority.

@@ -87,6 +87,9 @@ func (o *operator) awaitWrites(ctx context.Context, active []injection) error {
 		limit *= 2
 	}
 	quietFrom, after := began, o.waits.operatorAfter()
+	if after > 0 {
+		after += o.chaos.slowerBy()
+	}
 	if active != nil {
 		quietFrom = o.lastAcked().Done
 	}

@@ -62,6 +62,15 @@ func (o *operator) statusOfAll(ctx context.Context) string {
 	return b.String()
 }
 
+// oftenSilent is a problem that the faults of earlier rounds cause. It has no remedy, and lasts for up to ten minutes.
+const oftenSilent = "often_silent"
+
+// onlyOftenSilent reports whether status on h shows oftenSilent and no other problem.
+func onlyOftenSilent(ctx context.Context, h *rig.Host) bool {
+	v, err := viewOf(ctx, h)
+	return err == nil && len(v.Trouble) > 0 && !slices.ContainsFunc(v.Trouble, func(p problem) bool { return p.Kind != oftenSilent })
+}
+
 // rebuildAdvice matches the problems of a server that has no data or is in quarantine.
 var rebuildAdvice = regexp.MustCompile(`pgproxy recover|an operator must (inspect|decide)`)
 
@@ -101,6 +110,9 @@ func (o *operator) tend(ctx context.Context) error {
 			return errors.Join(errors.New(p.Reason), o.returnPrimary(ctx))
 		}
 		if p.Kind == "slot_lost" && o.chaos.slots != nil { // see checkConsumers
+			continue
+		}
+		if p.Kind == oftenSilent {
 			continue
 		}
 		// A new problem is a note at first, but the next round must not begin without a synchronous standby.

@@ -46,7 +46,7 @@ func (r *partialRound) awaitHealthy(ctx context.Context) error {
 			return err
 		}
 		for _, h := range r.Hosts {
-			if _, err := h.PCP(ctx, "status"); err != nil {
+			if _, err := h.PCP(ctx, "status"); err != nil && !onlyOftenSilent(ctx, h) {
 				return err
 			}
 		}

@@ -69,6 +69,8 @@ type Run struct {
 	quiet    time.Time // start of the repair phase, in which the writer must see no error
 	sessions int       // number of sessions that the writer had opened by the time quiet
 
+	lostSessions int // number of sessions that clients other than the writers have lost
+
 	operator *operator // nil unless the installation is drawn
 
 	exited []*rig.Host // hosts whose member startEnded has started
@@ -349,6 +351,7 @@ func (r *Run) result(ctx context.Context, s *Scenario) (Result, error) {
 		}
 		if w == r.Writer {
 			res.Account = a
+			res.Account.Sessions += r.lostSessions
 		}
 		errs = append(errs, r.judge(s, w, &a, first))
 	}

@@ -13,7 +13,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/test/failover/internal/site"
 )
+
+// lostHostCosts is the longest time beyond failover.tolerance for which a lost host should interrupt writes.
+const lostHostCosts = 3 * time.Second
 
 // All returns the scenarios for asynchronous replication, in the recommended order.
 func All() []Scenario {
@@ -28,14 +32,14 @@ func All() []Scenario {
 		},
 		{
 			Name: "freeze-leader", Rare: true, What: "The pgproxy that is the leader and holds the virtual IP is frozen (SIGSTOP)",
-			Arrange: placeVIPOnLeader, Arranged: (*Run).leaderAndHolder, Break: freezeLeader, Mend: thawLeader, Lossless: true, Bar: 3 * time.Second,
+			Arrange: placeVIPOnLeader, Arranged: (*Run).leaderAndHolder, Break: freezeLeader, Mend: thawLeader, Lossless: true, Bar: site.DefaultTolerance + lostHostCosts + statementTimeout,
 			// The frozen member's kernel still acknowledges the client's packets, so only the client's own
 			// timeout makes it reconnect.
 			GiveUp: 2 * time.Second,
 		},
 		{
 			Name: "cut-host", What: "The host with the primary, the leader and the virtual IP loses its network",
-			Arrange: allOnOne, Arranged: (*Run).together, Break: cutHost, Mend: healHost, Bar: 2500 * time.Millisecond,
+			Arrange: allOnOne, Arranged: (*Run).together, Break: cutHost, Mend: healHost, Bar: site.DefaultTolerance + lostHostCosts,
 		},
 		{
 			Name: "freeze-primary", Rare: true, What: "All PostgreSQL processes of the primary are frozen (SIGSTOP)",
@@ -71,18 +75,18 @@ func All() []Scenario {
 		},
 		{
 			Name: "cut-pair", Rare: true, What: "The link fails between the primary's host and the host with the leader and the virtual IP",
-			Arrange: holderApart, Arranged: (*Run).primaryAlone, Break: cutPair, Mend: healPair, Lossless: true, Bar: 2 * time.Second,
+			Arrange: holderApart, Arranged: (*Run).primaryAlone, Break: cutPair, Mend: healPair, Lossless: true, Bar: site.DefaultTolerance + lostHostCosts,
 		},
 		{
 			Name: "cut-power", What: "All hosts lose power, and the primary's host restarts last",
 			Arrange: allOnOne, Break: cutPower, Lossless: true,
 		},
 		{
-			Name: "pause-leader", Rare: true, What: "The leader is frozen for 5 s under load, and a new leader performs a switchover",
+			Name: "pause-leader", Rare: true, What: "The leader is frozen for at least 5 s under load, and a new leader performs a switchover",
 			Arrange: leaderApart, Arranged: (*Run).leaderAlone, Break: pauseLeader, Lossless: true, Servers: 3,
 		},
 		{
-			Name: "pause-host", Rare: true, What: "The host with the leader and the primary is frozen for 5 s under load",
+			Name: "pause-host", Rare: true, What: "The host with the leader and the primary is frozen under load until the failover",
 			Arrange: allOnOne, Arranged: (*Run).together, Break: pauseHost,
 		},
 		{

@@ -1,12 +1,14 @@
 package scenario
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -18,6 +20,7 @@ import (
 //
 //  12. Writes return within 20 s, even while a single fault lasts, unless the manual lists the situation. In that case
 //     they return after the operator's steps. With sites, the limit after the loss of a site, host or server is 10 s.
+//     The tolerance extends these limits (see outageLimit).
 //  13. A fence device switches off only a host that a fault affects, and never both hosts.
 //  14. Status names a key that differs on one host.
 //  15. With a subscriber, each consumer has exactly the primary's rows, unless pgproxy reports its slot as lost.
@@ -25,21 +28,26 @@ import (
 //  17. A statement that was still queued when its client's FIN or RST reached pgproxy never runs.
 //  18. Within 10 s after an overload ends, nine tenths of the earlier throughput are back.
 //  19. Load alone replaces no primary, moves no virtual IP and ends no member.
+//  20. A silence that pgproxy must tolerate does none of that either, and no client on the primary gets an error.
 func NewSiteChaos(seed uint64, plan site.Plan, log func(format string, args ...any)) (*Chaos, error) {
 	known := slices.Concat(Menu(plan.Site))
 	for _, entry := range plan.Faults {
-		if slices.Contains(site.Overloads, entry) {
+		_, noSilence := site.ParseSilence(entry)
+		if noSilence == nil || slices.Contains(site.Overloads, entry) {
 			continue
 		}
 		name, role, _ := strings.Cut(entry, "@")
 		if !slices.Contains(known, name) || !slices.Contains([]string{"", "primary", "standby"}, role) {
-			return nil, fmt.Errorf("fault %s: want one of %s, optionally followed by @primary or @standby, or one of %s",
-				entry, strings.Join(known, ", "), strings.Join(site.Overloads, ", "))
+			return nil, fmt.Errorf("fault %s: want one of %s, optionally followed by @primary or @standby, or one of %s; %w",
+				entry, strings.Join(known, ", "), strings.Join(site.Overloads, ", "), noSilence)
 		}
 	}
 	c, err := NewChaos(seed, nil, log)
 	if err != nil {
 		return nil, err
+	}
+	if c.tolerance, err = time.ParseDuration(cmp.Or(plan.Tolerance, site.DefaultTolerance.String())); err != nil {
+		return nil, fmt.Errorf("read the tolerance: %w", err)
 	}
 	c.source.Seed(seed, uint64(crc32.ChecksumIEEE([]byte(plan.Site.String()))))
 	c.plan, c.key = &plan, newDifferingKey(plan.Site)
@@ -50,6 +58,7 @@ func NewSiteChaos(seed uint64, plan site.Plan, log func(format string, args ...a
 // Options returns the options of a cluster for the plan of NewSiteChaos.
 func (c *Chaos) Options() rig.Options {
 	o := SiteOptions(c.plan.Site)
+	o.Tolerance = c.plan.Tolerance
 	if o.TLS = hasCrowd(*c.plan); o.TLS {
 		if !strings.Contains(o.Sections, "pool: {") {
 			o.Sections += "pool: {mode: transaction}\n"
@@ -132,6 +141,9 @@ func (c *Chaos) drawForSite(ctx context.Context, r *Run, number int) []injection
 	all := slices.Concat(faults, siteFaults, crowdFaults)
 	i := slices.IndexFunc(all, func(f fault) bool { return f.name == name })
 	t := target{Run: r, random: c.random, host: r.Primary, other: c.drawStandby(ctx, r), lasts: c.drawDuration()}
+	if planned, err := site.ParseSilence(c.plan.Faults[number-1]); err == nil {
+		return []injection{c.drawSilence(t, planned)}
+	}
 	if role == "standby" || role == "" && (c.random.IntN(2) == 0 || name == "promote" || name == "recover") {
 		t.host, t.other = t.other, t.host
 	}
@@ -145,7 +157,7 @@ func (c *Chaos) drawForSite(ctx context.Context, r *Run, number int) []injection
 		s.host = t.host
 	}
 	if s.persists = s.persists || persists; s.persists {
-		s.lasts = max(s.lasts, persistsAtLeast)
+		s.lasts = max(s.lasts, persistsAtLeast+c.slowerBy())
 	} else if s.lasts == 0 {
 		s.lasts = t.lasts
 	}

@@ -16,11 +16,12 @@ const (
 var Overloads = []string{CrowdLocked, CrowdPaused, CrowdStorm}
 
 // DrawCrowds returns count plans whose rounds are overloads. The installations have one site, because the router
-// between sites runs in the same process as the crowd, which would starve it.
+// between sites runs in the same process as the crowd, which would starve it. They have no tolerance, which would
+// hide a starved member.
 func DrawCrowds(seed uint64, count, rounds int) (plans []Plan) {
 	random, sites := rand.New(rand.NewPCG(seed, 1)), slices.DeleteFunc(plain(), Site.HasSites)
 	for range count {
-		plans = append(plans, Plan{Site: sites[random.IntN(len(sites))], Faults: DrawFaults(random.Uint64(), rounds, Overloads)})
+		plans = append(plans, Plan{Tolerance: "0s", Site: pick(random, sites), Faults: DrawFaults(random.Uint64(), rounds, Overloads)})
 	}
 	return plans
 }

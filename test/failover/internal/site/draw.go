@@ -10,6 +10,8 @@ import (
 type Plan struct {
 	Site   Site
 	Faults []string
+	// Tolerance is the value of failover.tolerance, or empty if the files omit the key.
+	Tolerance string
 }
 
 // Menu returns the names of the faults and operations that apply to a site. Draw pairs those in first with all values
@@ -39,7 +41,7 @@ func Draw(seed uint64, count, rounds int, menu Menu) []Plan {
 			plans = append(plans, series...)
 		}
 	}
-	return plans[:count]
+	return withTolerances(seed, plans[:count])
 }
 
 // DrawFaults returns a fault for each round. All faults occur equally often, give or take one.
