@@ -8,6 +8,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/diskowner"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // otherHost returns the backend with which b shares a DRBD disk, or nil if b is not on a DRBD disk.
@@ -62,7 +63,7 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	switch {
 	case p.whyFullDiskStays(old) != "":
 		return p.whyFullDiskStays(old)
-	case p.agentReport(old) != nil && !hung && !p.agentReport(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
+	case p.agentReport(old) != nil && !hung && !p.agentReport(old).CrashedAgain && back < p.in.RestartWait+timing.AgentStart:
 		return "it is being started again on the same host"
 	case p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.leftBehind(old) && lost < p.in.StartWait:
 		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)

@@ -7,11 +7,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 )
-
-// agentStartWait is how long an agent may take, in addition to restart_wait, before it restarts a stopped
-// server.
-const agentStartWait = 5 * time.Second
 
 // beginFailover starts a failover if another server can be promoted and the primary is down, cannot serve
 // writes, or has been restarted as a standby.
@@ -73,7 +70,7 @@ func (p *pass) isRestarting(old *cluster.Backend) bool {
 	case l.Server == cluster.ServerBusy, l.Server == cluster.ServerStarting:
 		return since < p.in.StartWait
 	}
-	return p.canRestart(old) && since < 2*p.in.RestartWait+agentStartWait
+	return p.canRestart(old) && since < 2*p.in.RestartWait+timing.AgentStart
 }
 
 // resumesFromFence reports whether the primary was fenced, that is, restarted as a standby because its member
@@ -92,7 +89,7 @@ func (p *pass) resumesFromFence(old *cluster.Backend) bool {
 	if l == nil || !l.Fenced || l.Server == cluster.ServerPrimary || r.Fault != "" {
 		return false
 	}
-	wait := p.in.RestartWait + agentStartWait
+	wait := p.in.RestartWait + timing.AgentStart
 	// Wait longer for a server that is starting, because it is replaying WAL that may exist on no other
 	// server.
 	if l.Server == cluster.ServerStarting {

@@ -15,9 +15,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
-// maxLateness is how long after its timeout a failed contact may end, and still count as evidence against the partner.
-const maxLateness = 300 * time.Millisecond
-
 // partner holds this member's knowledge of the other of two members (S12).
 type partner struct {
 	// mode is the partner's watchdog.two_hosts. Each mode is safe only if both members use it.
@@ -212,7 +209,7 @@ func (p *partnerWatch) observe(ctx context.Context, other *Member) {
 		}
 	}
 	c.Ended, c.Responds, c.Listens, c.Empty, c.Health = time.Now(), responded, listens.Load(), h.Empty && !n.votes(h.ID), h.Health
-	c.Late = w.cfg.twoHosts() == takeover.Fence && c.Ended.Sub(c.Began) > discoverTimeout+maxLateness
+	c.Late = w.cfg.twoHosts() == takeover.Fence && c.Ended.Sub(c.Began) > discoverTimeout+timing.ContactLateness
 	c.ProcessEnded = !responded && cluster.ProcessEnded(w.Links(), p.name)
 	p.last = c
 	p.rules.Observe(c, c.Ended.Before(w.LeaseEnd()))

@@ -14,6 +14,10 @@ const (
 	RecentCommit = 3 * time.Second
 	// StandbyStalled is how long a standby may confirm no WAL, while WAL is waiting for it, before it counts as stalled.
 	StandbyStalled = 3 * time.Second
+	// AgentStart is how long an agent may take, in addition to restart_wait, before it restarts a stopped server.
+	AgentStart = 5 * time.Second
+	// ContactLateness is how long after its timeout a failed contact may end, and still count as evidence against the partner.
+	ContactLateness = 300 * time.Millisecond
 )
 
 // ProbeExpiry returns the age at which a probe result is outdated, because the member's next probe should have
