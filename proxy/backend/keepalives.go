@@ -91,13 +91,17 @@ func (c *Connector) setKeepalives(ctx context.Context, address string, conn *pgc
 	warn := false
 	c.keepalives.update(address, func(s *serverKeepalives) {
 		if err != nil || len(results) != 2 || len(results[1].Rows) != len(s.unset) {
-			warn, s.warned = !s.warned, true
+			// Forget the earlier values, because the address may now lead to a pooler that rejects startup options.
+			warn, *s = !s.warned, serverKeepalives{warned: true}
 			return
 		}
 		for i, row := range results[1].Rows {
 			// A value of this connection's role or database hides the server's.
 			if len(row) == 3 && !slices.Contains([]string{"user", "database", "database user"}, string(row[0])) {
 				s.unset[i], s.loaded = string(row[0]) == "default", string(row[1])
+			} else if !s.unset[i] && !s.warned {
+				warn, s.warned = true, true
+				err = fmt.Errorf("the role or database of pgproxy's own connection hides the server's %s", keepalive.Settings[i].Name)
 			}
 		}
 	})
@@ -114,7 +118,7 @@ func (c *Connector) currentKeepalives(ctx context.Context, address, loaded strin
 		return s
 	}
 	_, _, _ = c.keepalives.refresh.Do(address, func() (any, error) {
-		ctx, cancel := context.WithTimeout(ctx, c.Patience)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.Patience)
 		defer cancel()
 		if err := c.logInBriefly(ctx, address); err != nil {
 			c.deps.Log.Info("could not read a server's TCP keepalives after its reload", "address", address, "error", err)

@@ -4,14 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/keepalive"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -71,6 +74,14 @@ func (c *Conn) onStandby() bool {
 // terminate sends a Terminate message and closes the connection.
 func (c *Conn) terminate() { pgwire.CloseSession(c, time.Now().Add(time.Second)) }
 
+// terminateAndWait is like terminate, but waits up to a second for the server process to exit and free its slot.
+func (c *Conn) terminateAndWait() {
+	_ = c.SetDeadline(time.Now().Add(time.Second))
+	_, _ = c.Write(pgwire.AppendEmpty(nil, pgwire.Terminate))
+	_, _ = io.Copy(io.Discard, c)
+	_ = c.Close()
+}
+
 // logInOnce makes one attempt to log a client in on b. It uses the credential cred and the user and database
 // names given by the argument as. If the server refuses, the error is a *pgwire.ServerError.
 func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, who *Identity, as auth.AccountName, cred *auth.Credential) (*Conn, error) {
@@ -87,7 +98,7 @@ func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, wh
 	}
 	// Only the login shows whether the operator has just set or removed a keepalive value.
 	if now := c.currentKeepalives(ctx, b.Address, conn.loaded).options(&conn.Account); now != options {
-		conn.terminate()
+		conn.terminateAndWait()
 		return c.logInWith(ctx, b, t, who, as, cred, now)
 	}
 	return conn, nil
@@ -241,7 +252,12 @@ func (c *Connector) identify(ctx context.Context, conn *Conn, as auth.AccountNam
 // queryIdentity runs sql and stores the start time, role and database from its result row in c. If the server
 // reports an error, failed is its SQLSTATE.
 func (c *Conn) queryIdentity(sql string) (failed string, err error) {
-	return c.queryAfterLogin(sql, c.noteLogin)
+	failed, err = c.queryAfterLogin(sql, c.noteLogin)
+	if err == nil && failed == pgerrcode.InsufficientPrivilege {
+		// The checks after a login must not depend on the function that only the keepalives need.
+		return c.queryAfterLogin(strings.Replace(sql, keepalive.LoadedSQL, "NULL", 1), c.noteLogin)
+	}
+	return failed, err
 }
 
 // queryAfterLogin runs sql and passes the body of each DataRow to row. If the server reports an error, failed is

@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -28,14 +29,16 @@ func TestLoginFindsStandbyAsPrimary(t *testing.T) {
 		term                   Term
 		replication            pgwire.Replication
 		hotStandby, inRecovery string
+		revoked                bool // whether the role may not execute pg_conf_load_time
 		refused                bool
 	}{
-		{endlessTerm{}, pgwire.ReplicationNone, "on", "t", true},
-		{endlessTerm{}, pgwire.ReplicationNone, "", "t", true},
-		{endlessTerm{}, pgwire.ReplicationPhysical, "on", "", true},
-		{endlessTerm{}, pgwire.ReplicationNone, "off", "f", false},
-		{endlessTerm{}, pgwire.ReplicationNone, "", "f", false},
-		{nil, pgwire.ReplicationNone, "on", "t", false},
+		{endlessTerm{}, pgwire.ReplicationNone, "on", "t", false, true},
+		{endlessTerm{}, pgwire.ReplicationNone, "", "t", false, true},
+		{endlessTerm{}, pgwire.ReplicationPhysical, "on", "", false, true},
+		{endlessTerm{}, pgwire.ReplicationNone, "off", "f", false, false},
+		{endlessTerm{}, pgwire.ReplicationNone, "", "f", false, false},
+		{endlessTerm{}, pgwire.ReplicationNone, "", "t", true, true},
+		{nil, pgwire.ReplicationNone, "on", "t", false, false},
 	} {
 		t.Run(fmt.Sprint(tt), func(t *testing.T) {
 			f := fake.NewServer(t, func(conn net.Conn) {
@@ -45,7 +48,13 @@ func TestLoginFindsStandbyAsPrimary(t *testing.T) {
 					b = pgwire.AppendParameterStatus(b, "in_hot_standby", tt.hotStandby)
 				}
 				_, _ = conn.Write(pgwire.AppendReadyForQuery(pgwire.AppendBackendKeyData(b, 42, []byte("abcd")), pgwire.TxIdle))
-				if _, _, err := pgwire.ReadMessage(conn, new([]byte), 1<<16); err == nil {
+				_, sql, err := pgwire.ReadMessage(conn, new([]byte), 1<<16)
+				for tt.revoked && err == nil && bytes.Contains(sql, []byte("pg_conf_load_time")) {
+					denied := pgwire.AppendError(nil, pgwire.SeverityError, pgerrcode.InsufficientPrivilege, "permission denied", "", "")
+					_, _ = conn.Write(pgwire.AppendReadyForQuery(denied, pgwire.TxIdle))
+					_, sql, err = pgwire.ReadMessage(conn, new([]byte), 1<<16)
+				}
+				if err == nil {
 					row, _ := (&pgproto3.DataRow{Values: [][]byte{5: []byte(tt.inRecovery), 6: nil}}).Encode(nil)
 					_, _ = conn.Write(pgwire.AppendReadyForQuery(row, pgwire.TxIdle))
 				}
