@@ -192,8 +192,13 @@ func repeatIfAborted(send func() error) error {
 func (t repeatingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
 	heartbeat := q.PrevLogEntry == 0 && len(q.Entries) == 0
 	for began := time.Now(); ; time.Sleep(replicationPause) {
+		// In a silence, Raft keeps sending for seconds after the leader has stepped down. A member that received such a
+		// request would follow that leader again, and reject the next round of votes.
+		if !t.leads(q.Term) {
+			return raft.ErrLeadershipLost
+		}
 		err := repeatIfAborted(func() error { return t.NetworkTransport.AppendEntries(id, to, q, a) })
-		if err == nil || heartbeat || errors.Is(err, syscall.ECONNREFUSED) || time.Since(began) >= replicationPatience || t.IsShutdown() || !t.leads(q.Term) {
+		if err == nil || heartbeat || errors.Is(err, syscall.ECONNREFUSED) || time.Since(began) >= replicationPatience || t.IsShutdown() {
 			return err
 		}
 	}
