@@ -62,8 +62,8 @@ type Config struct {
 	// StartWait is how long to wait for a server that is starting. It also limits how long a failover waits
 	// for a lost primary to return if its standbys are far behind.
 	StartWait   time.Duration `yaml:"start_wait"`
-	PromoteWait time.Duration `yaml:"promote_wait"` // time to wait for a promotion before trying another candidate
-	// StopWait is how long a switchover waits for the old primary to stop. After that time the switchover
+	PromoteWait time.Duration `yaml:"promote_wait"` // time without progress of a promotion before trying another candidate
+	// StopWait is how long the shutdown in a switchover may make no progress. After that time the switchover
 	// fails and the old primary is restarted, or a failover follows if that server cannot write its files.
 	StopWait time.Duration `yaml:"stop_wait"`
 	DiskWait time.Duration `yaml:"disk_wait"` // how long the primary may be unable to write before it is replaced

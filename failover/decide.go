@@ -158,6 +158,7 @@ var steps = []func(*pass){
 	unlessPatroni(adoptFirstPrimary),
 	unlessPatroni(followPrimaryAlias),
 	beginFailover,
+	replaceRecoveringPrimary,
 	markPassiveHosts,
 	quarantineForeignSystems,
 	quarantineFalsePrimaries,

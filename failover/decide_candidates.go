@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -19,14 +20,16 @@ type candidate struct {
 	// replayBacklog is the WAL that the standby has yet to replay, in multiples of maxLag bytes. It can be
 	// large if recovery_min_apply_delay is set.
 	replayBacklog uint64
-	order         int  // index in the list of backends
-	copies        int  // number of protected logical slots of which the standby has a copy
-	mismatches    int  // see cluster.Local.Mismatches
-	rebuilding    bool // a rebuild is pending, but the server still has its old data
-	unfit         bool // the server cannot write to its disk, or a majority does not reach it
-	target        bool // an operator has named the server as the target of a switchover
-	near          bool // the server is at the old primary's site
-	preference    cluster.Preference
+	replay        time.Duration // see cluster.Local.ReplayTime
+
+	order      int  // index in the list of backends
+	copies     int  // number of protected logical slots of which the standby has a copy
+	mismatches int  // see cluster.Local.Mismatches
+	rebuilding bool // a rebuild is pending, but the server still has its old data
+	unfit      bool // the server cannot write to its disk, or a majority does not reach it
+	target     bool // an operator has named the server as the target of a switchover
+	near       bool // the server is at the old primary's site
+	preference cluster.Preference
 	// source is set only in the result of choose. It names a standby that has more WAL but must not be
 	// promoted. The fields timeline and end are then those of source.
 	source string

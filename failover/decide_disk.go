@@ -202,7 +202,7 @@ func (p *pass) finishDiskStopPhase(o *cluster.Operation) {
 	case l == nil && p.views[o.Old].down:
 		// End the switchover. beginFailover then replaces the lost primary.
 		p.end("%s is lost", o.Old)
-	case p.timeInPhase() >= p.in.StopWait:
+	case p.stopOverdue(o):
 		p.advance(cluster.PhaseRestart, "", o.Old+" did not stop in time")
 	default:
 		p.wait("%s: %s is being stopped", o.Kind, o.Old)
@@ -214,7 +214,7 @@ func (p *pass) finishDiskStopPhase(o *cluster.Operation) {
 func (p *pass) abandonDiskCandidate(o *cluster.Operation) {
 	b := p.state.Backend(o.Candidate)
 	l := p.agentReport(b)
-	if p.timeInPhase() < p.in.PromoteWait || l != nil && l.Server == cluster.ServerStarting || l != nil && l.Promoted {
+	if p.withoutProgress(b.Name, p.timeInPhase()) < p.in.PromoteWait || l != nil && l.Server == cluster.ServerStarting || l != nil && l.Promoted {
 		return
 	}
 	if why := p.whyFullDiskStays(b); why != "" {

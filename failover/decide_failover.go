@@ -68,7 +68,7 @@ func (p *pass) isRestarting(old *cluster.Backend) bool {
 	case !ok || l == nil || l.Trouble != "":
 		return false
 	case l.Server == cluster.ServerBusy, l.Server == cluster.ServerStarting:
-		return since < p.in.StartWait
+		return p.withoutProgress(old.Name, since) < p.in.StartWait
 	}
 	return p.canRestart(old) && since < 2*p.in.RestartWait+timing.AgentStart
 }
@@ -95,7 +95,7 @@ func (p *pass) resumesFromFence(old *cluster.Backend) bool {
 	if l.Server == cluster.ServerStarting {
 		wait = max(wait, p.in.StartWait)
 	}
-	return p.in.Now.Sub(p.in.Known.Fenced) < wait
+	return p.withoutProgress(old.Name, p.in.Now.Sub(p.in.Known.Fenced)) < wait
 }
 
 // canRestart reports whether the lost primary is stopped and its agent could restart it.

@@ -8,33 +8,44 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// matchWait is how long a standby whose host matches the databases may fetch WAL from a standby whose host does not.
+// matchWait is how long a preferred standby may fetch WAL from the most advanced one, unless siteWait applies.
 const matchWait = 10 * time.Second
 
 // replaysLong reports whether a standby has 512 MB of WAL to replay. Its promotion could then take longer than
 // matchWait, so a matching host gives it no advantage.
 func (c candidate) replaysLong() bool { return c.replayBacklog >= 512<<20/maxLag }
 
-// beginLimitedCatchUp has a standby fetch the WAL of best, if its host matches the databases better (S5), or else if
-// it is at the old primary's site (L3). It reports whether it has done so. The standby then wins the next comparison,
+// beginLimitedCatchUp has a standby fetch the WAL of best, if an operator has named it, its host matches the databases
+// better (S5), it is at the old primary's site (L3), or it can accept writes sooner.
+// It reports whether it has done so. The standby then wins the next comparison,
 // because it has as much WAL. If it does not get there in time, best is promoted, so no commit is given up.
 func (p *pass) beginLimitedCatchUp(best *candidate, reported []candidate, o *cluster.Operation) bool {
 	if best.target || p.acceptedStandby() != "" || p.state.Format < cluster.Release120 || !p.in.Known.Fetching.IsZero() {
 		return false
 	}
-	able := slices.DeleteFunc(p.promotable(reported, o.Old), func(c candidate) bool {
-		return c.unfit || c.rebuilding || c.replaysLong() || p.lostFlushedWAL(c) || !p.state.Continues(c.timeline, c.end, c.history)
-	})
+	all, estimates := p.alternatives(reported, o.Old), p.state.Format >= cluster.Release130
+	able := slices.DeleteFunc(slices.Clone(all), candidate.replaysLong)
 	c := &cluster.CatchUp{Source: cmp.Or(best.source, best.name), Timeline: best.timeline, End: best.end, Limited: true}
-	if match := bestMatch(*best, able); match != nil {
+	if estimates && !o.Forced && slices.ContainsFunc(able, func(c candidate) bool { return c.target }) {
+		c.Backend, c.Named = o.Target, true
+	} else if match := bestMatch(*best, able); match != nil {
 		c.Backend = match.name
 	} else if near := nearStandby(*best, able); near != nil {
 		c.Backend, c.Near = near.name, true
+	} else if sooner := soonerStandby(*best, all); estimates && sooner != nil && !sooner.hasWALOf(*best) {
+		c.Backend, c.Sooner = sooner.name, true
 	} else {
 		return false
 	}
 	p.proposeCatchUp(c)
 	return true
+}
+
+// alternatives returns the candidates that may be preferred to the one with the most WAL.
+func (p *pass) alternatives(reported []candidate, old string) []candidate {
+	return slices.DeleteFunc(p.promotable(reported, old), func(c candidate) bool {
+		return c.unfit || c.rebuilding || p.lostFlushedWAL(c) || !p.state.Continues(c.timeline, c.end, c.history)
+	})
 }
 
 // bestMatch returns the standby whose host matches the databases best, or nil if none does so better than that of best.

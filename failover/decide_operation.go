@@ -112,6 +112,7 @@ func finishDetachPhase(p *pass) {
 		}
 	}
 	if best != nil {
+		best = p.soonestOfEquals(best, reported, o.Old)
 		lag, missing := p.excessiveLag(*best, reported, old, !tried && p.canRestart(old))
 		lost := p.lostFor(old)
 		switch {
@@ -161,7 +162,7 @@ func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 			all = append(all, candidate{
 				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replayBacklog: seen.LagBytes / maxLag, order: i, rebuilding: b.Recovery != nil,
 				unfit: p.unfitAsPrimary(b, l), target: b.Name == o.Target, preference: b.Preference, copies: p.readyCopies(l), mismatches: l.Mismatches(),
-				near: p.state.SameSite(b.Name, o.Old),
+				near: p.state.SameSite(b.Name, o.Old), replay: l.ReplayTime,
 			})
 		}
 	}
@@ -231,7 +232,7 @@ func adoptPromotedCandidate(p *pass) {
 	p.wait("%s: %s is being promoted", o.Kind, b.Name)
 }
 
-// abandonFailedCandidate gives up on a standby whose promotion has failed or takes too long, provided that
+// abandonFailedCandidate gives up on a standby whose promotion has failed or stands still, provided that
 // another standby can be promoted or the old primary can return.
 func abandonFailedCandidate(p *pass) {
 	o := p.state.Operation
@@ -252,8 +253,8 @@ func abandonFailedCandidate(p *pass) {
 		why = l.Failed
 	case p.views[b.Name].down:
 		why = "it is lost"
-	case p.timeInPhase() >= p.in.PromoteWait:
-		why, slow = fmt.Sprintf("not promoted within %v", p.in.PromoteWait), l != nil || p.in.Now.Sub(p.lastReport(b.Agent)) < p.in.StartWait
+	case p.withoutProgress(b.Name, p.timeInPhase()) >= p.in.PromoteWait:
+		why, slow = fmt.Sprintf("its promotion has made no progress for %v", p.in.PromoteWait), l != nil || p.in.Now.Sub(p.lastReport(b.Agent)) < p.in.StartWait
 	default:
 		return
 	}

@@ -82,9 +82,14 @@ func (p *pass) awaitedCatchUp(o *cluster.Operation) *cluster.CatchUp {
 }
 
 func describeCatchUp(c *cluster.CatchUp) *cause.Cause {
-	if c.Near {
+	switch {
+	case c.Near:
 		return &cause.Cause{Code: cause.FetchingForSite, Standby: c.Backend, Backend: c.Source}
-	} else if c.Limited {
+	case c.Sooner:
+		return &cause.Cause{Code: cause.FetchingForReplay, Standby: c.Backend, Backend: c.Source}
+	case c.Named:
+		return &cause.Cause{Code: cause.FetchingAsTarget, Standby: c.Backend, Backend: c.Source}
+	case c.Limited:
 		return &cause.Cause{Code: cause.FetchingForMatch, Standby: c.Backend, Backend: c.Source}
 	}
 	return cause.Quote(fmt.Sprintf("%s is fetching WAL from %s, which has failover_priority 0", c.Backend, c.Source))

@@ -49,6 +49,10 @@ func updateProblems(p *pass) {
 		if v := p.views[b.Name]; !v.probed || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.whyUnusable(b) != nil || p.refusesLogins(b) {
 			continue
 		}
+		// An agent checks nothing while its server starts. Reports.HaveAllCommits needs the problems from before the crash.
+		if l := p.agentReport(b); l != nil && l.Server == cluster.ServerStarting && b.Name == p.state.Primary {
+			continue
+		}
 		for _, known := range p.state.Problems {
 			if known.Backend == b.Name && known.Kind != cluster.ProblemNotAdopted && !slices.ContainsFunc(found, known.Same) && p.absentFor(known) >= clearDelayFor(known.Kind) {
 				p.proposeProblem(known, true)

@@ -7,7 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// standbyRestartWait is how long a standby may take from the request for its restart until it streams again.
+// standbyRestartWait is how long a standby that is being restarted may neither stream nor advance.
 const standbyRestartWait = 10 * time.Minute
 
 // finishStandbyRestart records the result of a standby's restart for pgproxy restart. The other steps of
@@ -43,7 +43,7 @@ func (p *pass) standbyRestartResult(r *cluster.Restart) (over bool, failed strin
 		return true, "the server was taken out of service"
 	case p.state.Operation != nil || p.state.UpPrimary() == nil:
 		return true, "the primary is down or is being replaced"
-	case p.timeInStatus(b) >= standbyRestartWait:
+	case p.withoutProgress(b.Name, p.timeInStatus(b)) >= standbyRestartWait:
 		return true, fmt.Sprintf("the server is not streaming after %v", standbyRestartWait)
 	case l == nil:
 		return p.in.agentGone(b.Agent), "the agent on its host does not report"

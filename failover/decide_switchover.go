@@ -20,7 +20,10 @@ func finishCheckpointPhase(p *pass) {
 	}
 	l, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
 	seen, ok := p.readyObservation(p.state.Backend(o.Target))
-	far := p.bothAgentsReport(o) && !o.InPlace() && !p.state.Shares(o.Old, o.Target) && (l.End > target.End+maxLag || ok && seen.LagBytes > maxLag)
+	awaited, late := p.bothAgentsReport(o) && !o.InPlace() && !p.state.Shares(o.Old, o.Target) && !o.Prepared, p.timeInPhase() >= max(p.in.StopWait, p.in.PromoteWait)
+	// The primary of an automatic switchover goes away or is useless, so no lag cancels it.
+	automatic := o.Cause.Is(cause.HostShutdown, cause.CannotWrite)
+	far := awaited && (l.End > target.End+maxLag || ok && seen.LagBytes > maxLag) && !(automatic && late)
 	// The members probe at different times, so they can disagree about a target that has just begun to stream.
 	disputed := ok && !seen.Streaming && slices.ContainsFunc(p.views[o.Target].probes, func(s *memberProbe) bool { return s.Streaming })
 	switch why := p.whyNoSwitchover(o, p.in.StopWait); {
@@ -30,10 +33,12 @@ func finishCheckpointPhase(p *pass) {
 		p.end("%s", why)
 	case o.Kind == cluster.MajorUpgrade && p.whyNoUpgrade(o) != "":
 		p.end("%s", p.whyNoUpgrade(o))
-	case far && p.timeInPhase() >= max(p.in.StopWait, p.in.PromoteWait):
+	case far && late:
 		p.end("%s lags by more than %d MB", o.Target, maxLag>>20)
 	case far:
 		p.wait("%s: %s lags by more than %d MB", o.Kind, o.Target, maxLag>>20)
+	case awaited && !late && target.Work.Kind == cluster.WorkReplay && p.state.Outage == nil:
+		p.wait("%s: %s is replaying WAL", o.Kind, o.Target)
 	case p.timeInPhase() < restoreCommandWait && p.standbyRestores():
 		p.wait("%s: the standbys are suspending their restore_command", o.Kind)
 	case p.bothAgentsReport(o) && (l.Operation == o.ID && (l.Flushed || l.Failed != "") || p.state.Outage != nil || p.storageFails(o)):
@@ -83,6 +88,10 @@ func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) strin
 	old, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
 	seen, ready := p.readyObservation(p.state.Backend(o.Target))
 	late := p.timeInPhase() >= agents
+	// A checkpoint can outlast an election or a silence.
+	if o.Phase == cluster.PhaseCheckpoint {
+		late = late && !slices.ContainsFunc([]string{o.Old, o.Target}, p.awaitsReport)
+	}
 	switch {
 	case p.views[o.Old].down, p.diskHangs(p.state.Backend(o.Old)):
 		return o.Old + " is lost"
@@ -92,7 +101,7 @@ func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) strin
 		return o.Old + " runs as a standby"
 	case o.InPlace() && old != nil:
 		// The remaining checks concern a standby or a missing agent.
-	case target != nil && target.Server != cluster.ServerStandby || p.views[o.Target].down:
+	case target != nil && target.Server != cluster.ServerStandby && !(target.Server == cluster.ServerHung && ready) || p.views[o.Target].down:
 		return o.Target + " is not a reachable standby"
 	case ready && !seen.Streaming && !p.storageFails(o):
 		return o.Target + " does not stream, so it would not receive the last WAL"
@@ -137,7 +146,7 @@ func finishStopPhase(p *pass) {
 	}
 	l, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
 	mine := l != nil && l.Operation == o.ID
-	unclean := mine && l.Failed != "" || p.timeInPhase() >= p.in.StopWait && !(mine && l.Stopped)
+	unclean := mine && l.Failed != "" || p.stopOverdue(o) && !(mine && l.Stopped)
 	switch {
 	case o.InPlace() && mine && l.Stopped:
 		p.advance(cluster.PhaseRestart, "", "")
@@ -158,9 +167,9 @@ func finishStopPhase(p *pass) {
 	case l == nil && p.views[o.Old].down:
 		// End the switchover. beginFailover then replaces the lost primary.
 		p.end("%s is lost", o.Old)
-	case p.timeInPhase() >= p.in.StopWait && mine && l.Stopped:
+	case p.stopOverdue(o) && mine && l.Stopped:
 		p.advance(cluster.PhaseRestart, "", o.Target+" has not received all WAL in time")
-	case p.timeInPhase() >= p.in.StopWait:
+	case p.stopOverdue(o):
 		p.advance(cluster.PhaseRestart, "", o.Old+" did not stop in time")
 	default:
 		p.wait("%s: %s is being stopped", o.Kind, o.Old)
@@ -189,7 +198,7 @@ func finishRestartPhase(p *pass) {
 		default:
 			p.adopt(seen, "the switchover failed")
 		}
-	case p.views[old.Name].down && (p.timeInPhase() >= p.in.StopWait || p.leftBehind(old)):
+	case p.views[old.Name].down && (p.withoutProgress(o.Old, p.timeInPhase()) >= p.in.StopWait || p.leftBehind(old)):
 		p.end("%s did not start again", o.Old)
 	case intended:
 		p.wait("%s: %s is being started again", o.Kind, o.Old)

@@ -229,11 +229,13 @@ func (p *pass) syncStandbysFor(candidate string) *cluster.Chosen {
 	if g == nil {
 		return nil
 	}
+	// A standby streams from the new primary only after it has replayed its own WAL, and commits must not wait for that.
+	ready := cmp.Or(p.agentReport(p.state.Backend(candidate)), new(cluster.Local)).ReplayTime
 	var available []string
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
 		if l := p.agentReport(b); b.Name != candidate && l != nil && l.Server == cluster.ServerStandby && p.mayConfirm(b) && p.reached(b) &&
-			!(l.Delayed && l.RemoteApply) {
+			!(l.Delayed && l.RemoteApply) && l.ReplayTime < ready+p.in.timers().StandbyConnect() {
 			available = append(available, b.Name)
 		}
 	}

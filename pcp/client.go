@@ -104,12 +104,16 @@ func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, f
 type SwitchoverOptions struct {
 	Wait      time.Duration // see Client.Promote
 	LoseSlots bool          // do not wait for ready copies of the protected logical slots, and never refuse without them
+	// AcceptPause allows an expected pause of writes that exceeds both hold.timeout and 30 s.
+	AcceptPause bool
 }
 
 // Switchover is like Promote, with further options.
 func (c *Client) Switchover(ctx context.Context, node string, o SwitchoverOptions, fn func(Event) error) (string, error) {
-	done, err := stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, Wait: o.Wait.Seconds(), LoseSlots: o.LoseSlots}, fn)
-	if isUnknownField(err) && o.LoseSlots {
+	done, err := stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, Wait: o.Wait.Seconds(), LoseSlots: o.LoseSlots, AcceptPause: o.AcceptPause}, fn)
+	if isUnknownField(err) && o.AcceptPause {
+		err = errors.New("this member runs an earlier release that does not support --accept-pause; nothing was changed")
+	} else if isUnknownField(err) && o.LoseSlots {
 		err = errors.New("this member runs an earlier release that does not support --lose-slots; nothing was changed")
 	} else if isUnknownField(err) {
 		err = errors.New("this member runs an earlier release that does not support --wait; nothing was changed")

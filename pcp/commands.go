@@ -40,6 +40,8 @@ type nodeRequest struct {
 	HostOff bool `json:"host_off,omitempty"`
 	// LoseSlots lets promote switch over at once, although protected logical slots have no ready copy.
 	LoseSlots bool `json:"lose_slots,omitempty"`
+	// AcceptPause lets promote switch over however long writes would wait.
+	AcceptPause bool `json:"accept_pause,omitempty"`
 	// For is the planned duration of a detach, in seconds.
 	For float64 `json:"for_seconds,omitempty"`
 }
@@ -86,6 +88,9 @@ func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
 	}
 	if o.LoseSlots && r.verb != "promote" {
 		return o, httpErrorf(http.StatusBadRequest, "lose_slots is only valid for promote")
+	}
+	if o.AcceptPause && r.verb != "promote" && r.verb != "promote/prepare" {
+		return o, httpErrorf(http.StatusBadRequest, "accept_pause is only valid for promote")
 	}
 	if o.For != 0 && r.verb != "detach" {
 		return o, httpErrorf(http.StatusBadRequest, "for_seconds is only valid for detach")

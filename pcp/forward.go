@@ -168,6 +168,11 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 			return nil, fmt.Errorf("the request is malformed: %w", err)
 		}
 		answer = deps.rehearse(request)
+	case checkpointsVerb:
+		if deps.Checkpoints == nil {
+			return nil, unknownVerb(verb)
+		}
+		answer = deps.checkpoints(context.Background())
 	case slotsVerb:
 		if deps.LogicalSlots == nil {
 			return nil, unknownVerb(verb)

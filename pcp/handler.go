@@ -97,6 +97,7 @@ func (s *Server) verbs() map[string]verb {
 		"POST recover":         s.awaitState(s.recover),
 		"POST promote":         s.awaitState(s.promote),
 		"POST promote/plan":    s.awaitState(s.planPromote),
+		"POST promote/prepare": s.awaitState(s.preparePromote),
 		"POST restart":         s.awaitState(s.restart),
 		"POST restart/plan":    s.awaitState(s.planRestart),
 		"POST upgrade":         s.awaitState(s.upgrade),

@@ -20,6 +20,9 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
+	if reports := s.recoveringPrimary(ctx); reports != nil && !o.HostOff {
+		return s.interruptRecovery(ctx, r, o, reports)
+	}
 	if o.AcceptLoss {
 		return s.acceptLoss(ctx, r, o.Node, o.HostOff)
 	}
@@ -32,10 +35,21 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 	if err := s.awaitCopies(ctx, r, o); err != nil {
 		return err
 	}
+	checked := time.Now()
+	expected, err := s.prepareSwitchover(ctx, r, o)
+	if err != nil {
+		return err
+	}
+	work := s.newWorkReporter(r.sendEvent)
+	if expected.length > 0 {
+		if err := work.say("", "pause_expected", expected.String()); err != nil {
+			return err
+		}
+	}
 	if err := s.awaitTransactions(ctx, r, time.Duration(o.Wait*float64(time.Second))); err != nil {
 		return err
 	}
-	if o.Wait > 0 { // a slot may have been created meanwhile
+	if o.Wait > 0 || time.Since(checked) >= keepAliveInterval { // a slot may have been created meanwhile
 		if err := s.awaitCopies(ctx, r, o); err != nil {
 			return err
 		}
@@ -46,7 +60,7 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 	state := s.deps.Cluster.State()
 	before := s.streamingStandbys(state)
 	next, _, err := s.propose(ctx, r, cluster.Command{
-		Kind: cluster.KindBegin, Backend: state.Primary, Operation: cluster.Switchover, Target: o.Node,
+		Kind: cluster.KindBegin, Backend: state.Primary, Operation: cluster.Switchover, Target: o.Node, Override: expected.length > 0,
 	})
 	if err != nil {
 		return err
@@ -55,7 +69,7 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 	if op == nil {
 		return errors.New("BUG: a switchover was started, but the cluster state has no operation")
 	}
-	limit := time.Now().Add(promoteWait)
+	work.advanced = time.Now()
 	send := s.eventSender(r, op.ID-1)
 	err = s.follow(ctx, r, func(state *cluster.State) (bool, error) {
 		if _, err := send(state); err != nil {
@@ -67,10 +81,10 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 			return true, err
 		case over:
 			return true, nil
-		case time.Now().After(limit):
+		case time.Since(work.advanced) > promoteWait:
 			return true, fmt.Errorf("the switchover is still in progress after %v; see pgproxy events", promoteWait)
 		}
-		return false, nil
+		return false, work.report(ctx, state)
 	})
 	if err != nil {
 		return err
@@ -111,8 +125,14 @@ func (s *Server) acceptLoss(ctx context.Context, r *request, node string, hostOf
 	if _, _, err := s.propose(ctx, r, c); err != nil {
 		return err
 	}
-	limit := time.Now().Add(promoteWait)
-	send, lastProblem := s.eventSender(r, before), ""
+	return s.awaitReplacement(ctx, r, node, before, before)
+}
+
+// awaitReplacement streams the events after the epoch before, and waits until node is the primary. It fails if another
+// primary is up from the epoch ordered on.
+func (s *Server) awaitReplacement(ctx context.Context, r *request, node string, before, ordered uint64) error {
+	work, send, lastProblem := s.newWorkReporter(r.sendEvent), s.eventSender(r, before), ""
+	old := s.deps.Cluster.State().LastPrimary()
 	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
 		if _, err := send(state); err != nil {
 			return true, err
@@ -126,12 +146,15 @@ func (s *Server) acceptLoss(ctx context.Context, r *request, node string, hostOf
 		switch {
 		case state.Primary == node:
 			return true, r.out.end("%s is the primary on timeline %d%s", node, state.Timeline, describeLostSlots(state))
-		case state.Primary != "" && state.Backend(state.Primary).Status == cluster.StatusUp:
+		case state.Epoch < ordered:
+		case state.UpPrimary() != nil && state.Primary != old:
+			return true, conflict("%s was promoted instead of %s; see pgproxy events", state.Primary, node)
+		case state.UpPrimary() != nil:
 			return true, conflict("%s is back, and is the primary", state.Primary)
-		case time.Now().After(limit):
+		case time.Since(work.advanced) > promoteWait:
 			return true, fmt.Errorf("%s has not been promoted after %v; the command stays in effect, see pgproxy events", node, promoteWait)
 		}
-		return false, nil
+		return false, work.report(ctx, state)
 	})
 }
 
@@ -269,7 +292,7 @@ func (s *Server) streamingStandbys(state *cluster.State) []string {
 // of the command.
 func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string, servers []string, send func(*cluster.State) (bool, error)) error {
 	servers = slices.DeleteFunc(servers, func(name string) bool { return name == primary })
-	late := time.Now().Add(followWait)
+	late, work := time.Now().Add(followWait), s.newWorkReporter(r.sendEvent)
 	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
 		if _, err := send(state); err != nil {
 			return true, err
@@ -278,7 +301,7 @@ func (s *Server) awaitFollowers(ctx context.Context, r *request, primary string,
 		missing := slices.DeleteFunc(slices.Clone(servers), func(name string) bool { return slices.Contains(there, name) })
 		unchecked := state.Logical != nil && state.Logical.Unchecked
 		if (len(missing) > 0 || unchecked) && time.Now().Before(late) && state.Primary == primary {
-			return false, nil
+			return false, work.report(ctx, state)
 		}
 		sentence := fmt.Sprintf("%s is the primary on timeline %d", primary, state.Timeline)
 		if c := state.LastChange(); c != nil && c.To == primary {

@@ -27,6 +27,8 @@ const (
 // RestartOptions is the body of the restart command.
 type RestartOptions struct {
 	Pending bool `json:"pending,omitempty"` // restart only the servers on which a setting waits for a restart
+	// AcceptPause is the same as in SwitchoverOptions.
+	AcceptPause bool `json:"accept_pause,omitempty"`
 	// Steps is the plan that the operator has confirmed. If it is not nil, the command fails if its own plan
 	// is different.
 	Steps []RestartStep `json:"steps,omitzero"`
@@ -50,7 +52,12 @@ var ErrPlanChanged = errors.New("the plan has changed since it was shown; nothin
 // PlanRestart returns the steps that Restart would take. It changes nothing, but waits for the current step of
 // an interrupted restart. fn is called with a notice about such a wait.
 func (c *Client) PlanRestart(ctx context.Context, pending bool, fn func(Event) error) (plan RestartPlan, err error) {
-	_, err = c.streamRestart(ctx, "restart/plan", RestartOptions{Pending: pending}, &plan, fn)
+	return c.PlanRestartWith(ctx, RestartOptions{Pending: pending}, fn)
+}
+
+// PlanRestartWith is like PlanRestart, with further options.
+func (c *Client) PlanRestartWith(ctx context.Context, o RestartOptions, fn func(Event) error) (plan RestartPlan, err error) {
+	_, err = c.streamRestart(ctx, "restart/plan", o, &plan, fn)
 	return plan, err
 }
 
@@ -136,7 +143,14 @@ func (s *Server) restart(ctx context.Context, r *request) error {
 
 // say streams a line of progress.
 func (run *restartRun) say(node, kind, text string) error {
-	return run.r.out.item(restartItem{Event: &Event{At: time.Now(), Epoch: run.s.deps.Cluster.State().Epoch, Node: node, Kind: kind, Text: text}})
+	return run.send(Event{At: time.Now(), Epoch: run.s.deps.Cluster.State().Epoch, Node: node, Kind: kind, Text: text})
+}
+
+func (run *restartRun) send(e Event) error { return run.r.out.item(restartItem{Event: &e}) }
+
+// preparePause does the slow work of the step that stops the primary.
+func (run *restartRun) preparePause(ctx context.Context, step RestartStep) (pause, error) {
+	return run.s.newPreparation(run.r, step.To, run.options.AcceptPause, run.send).run(ctx)
 }
 
 // plan decodes the request, checks all servers, and returns the steps.
@@ -192,6 +206,16 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 		plan.Steps = []RestartStep{}
 	}
 	plan.Notes = append(plan.Notes, run.describeLastStep(ctx, plan.Steps, servers)...)
+	// A plan that the operator has confirmed has had its estimate, and the step checks it again.
+	if i := slices.IndexFunc(plan.Steps, func(s RestartStep) bool { return s.Action != restartStandby }); i >= 0 && run.options.Steps == nil {
+		expected, err := run.preparePause(ctx, plan.Steps[i])
+		if err != nil {
+			return plan, fmt.Errorf("%w; nothing was changed", err)
+		}
+		if expected.length > 0 {
+			plan.Notes = append(plan.Notes, expected.String())
+		}
+	}
 	return plan, err
 }
 
@@ -241,10 +265,10 @@ func (s *Server) checkRestartable(state *cluster.State) error {
 	return nil
 }
 
-// await waits until why returns "". After limit it fails with the last result of why. It tells the operator
+// await waits until why returns "". After limit without progress it fails with the last result of why. It tells the operator
 // about a wait that is not short, and fails if another run has superseded this one.
 func (run *restartRun) await(ctx context.Context, limit time.Duration, why func(*cluster.State) string) error {
-	began, said := time.Now(), ""
+	began, said, work := time.Now(), "", run.s.newWorkReporter(run.send)
 	return run.s.follow(ctx, run.r, func(state *cluster.State) (bool, error) {
 		if run.id != 0 && state.Epoch >= run.id && (state.Restart == nil || state.Restart.ID != run.id) {
 			return true, conflict("another pgproxy restart has taken over")
@@ -252,13 +276,13 @@ func (run *restartRun) await(ctx context.Context, limit time.Duration, why func(
 		switch text, waited := why(state), time.Since(began); {
 		case text == "":
 			return true, nil
-		case waited >= limit:
+		case time.Since(work.advanced) >= limit:
 			return true, conflict("%s", text)
 		case waited >= keepAliveInterval && text != said:
 			said = text
 			return false, run.say("", "restart_waits", "waiting, because "+text)
 		}
-		return false, nil
+		return false, work.report(ctx, state)
 	})
 }
 
@@ -348,7 +372,11 @@ func (run *restartRun) perform(ctx context.Context, step RestartStep) error {
 	}
 	c := cluster.Command{Kind: cluster.KindRestartStandby, Backend: step.Node}
 	if step.Action != restartStandby {
-		c = cluster.Command{Kind: cluster.KindBegin, Backend: step.Node, Operation: cluster.Switchover, Target: step.Node}
+		expected, err := run.preparePause(ctx, step)
+		if err != nil {
+			return err
+		}
+		c = cluster.Command{Kind: cluster.KindBegin, Backend: step.Node, Operation: cluster.Switchover, Target: step.Node, Override: expected.length > 0}
 		if step.Action == restartSwitchover {
 			c.Target = step.To
 		}

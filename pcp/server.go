@@ -43,7 +43,7 @@ const (
 const (
 	commandTimeout = timing.CommandTimeout // timeout for a Raft command, a membership change or a reload
 	reportTimeout  = 2 * time.Second       // timeout for fetching reports or querying other members
-	promoteWait    = 10 * time.Minute      // how long promote waits for the operation to succeed or fail
+	promoteWait    = 10 * time.Minute      // how long promote waits for an operation that does not advance
 )
 
 // reopenDelay is the delay between attempts to open a listener. A failure is not fatal, because pgproxy can
@@ -146,6 +146,10 @@ type Deps struct {
 	Blockers func(ctx context.Context) string
 	// CheckRestart describes what a restart would change on this host's server.
 	CheckRestart func(ctx context.Context) (cluster.RestartCheck, error)
+	// Checkpoints runs the checkpoints that precede a planned shutdown of this host's server. If it is nil, no pause is estimated.
+	Checkpoints func(ctx context.Context) cluster.Checkpoints
+	// HoldTimeout returns hold.timeout. It may be nil.
+	HoldTimeout func() time.Duration
 	// Rehearse starts or polls the rehearsal of a major upgrade on this host. It does not block. It may be nil.
 	Rehearse func(cluster.UpgradeRequest) cluster.Rehearsal
 	// LogicalSlots returns the current logical slots of this host's server. If it is nil, the primary counts as

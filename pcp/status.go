@@ -21,6 +21,8 @@ type Status struct {
 	Problems []Problem `json:"problems"`
 	Watchdog Watchdog  `json:"watchdog"`
 	Nodes    []Node    `json:"nodes"`
+	// Replay maps each standby with an agent to the estimated number of seconds that it needs to replay its WAL.
+	Replay map[string]float64 `json:"replay_seconds,omitempty"`
 	// Tasks maps a server to the task that its agent is running, such as "rewind 60%".
 	Tasks   map[string]string `json:"tasks"`
 	History []Change          `json:"history"` // oldest first
@@ -77,7 +79,7 @@ func (d *Deps) status(ctx context.Context, clock func() time.Time) Status {
 		}
 	}
 	status := Status{
-		Summary: oneLine(Brief(diagnosis.Summary(s, findings))), Problems: []Problem{}, Tasks: make(map[string]string),
+		Summary: oneLine(Brief(diagnosis.Summary(s, findings))), Problems: []Problem{}, Tasks: make(map[string]string), Replay: s.ReplaySeconds(),
 		Nodes: shownNodes(s.State, s.Observations, cut), History: history(s.State), Slots: slots, CutOff: cut, Sites: sites,
 	}
 	for _, f := range findings {
@@ -109,7 +111,7 @@ func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.
 		Now: now, Member: d.Member, State: d.withOutage(d.Cluster.State(), w.Broken != "", now), Observations: d.Observations(),
 		Reports: reports, Network: w.networkReports(reports, d.Member, now),
 		NoBackends: d.HasNoBackends(), OnlyReads: d.ServesOnlyReads(), Synchronous: d.Synchronous != nil && d.Synchronous(),
-		Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices, Broken: w.Broken, Healthy: w.Healthy,
+		PauseLimit: d.pauseLimit(), Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices, Broken: w.Broken, Healthy: w.Healthy,
 	}
 	s.Managed = s.State.FailsOver(d.Managed)
 	if d.FenceError != nil {

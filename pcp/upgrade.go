@@ -32,6 +32,8 @@ type UpgradeOptions struct {
 	MaxPause      float64 `json:"max_pause_seconds,omitempty"`
 	SuspendStrict bool    `json:"suspend_strict,omitempty"`
 	LoseSlots     bool    `json:"lose_slots,omitempty"`
+	// AcceptPause allows a shutdown that makes the expected pause exceed MaxPause by more than hold.timeout and 30 s.
+	AcceptPause bool `json:"accept_pause,omitempty"`
 	// LinkStandby lets the first standby keep its table files. It then no longer has the old version.
 	LinkStandby bool `json:"link_standby,omitempty"`
 	// Rehearsal is UpgradePlan.Rehearsal. If it is empty or has expired, the hosts rehearse the upgrade again.
@@ -101,11 +103,24 @@ func (d *Deps) rehearse(r cluster.UpgradeRequest) cluster.Rehearsal {
 
 // upgradeRun is one request to plan or run an upgrade.
 type upgradeRun struct {
-	s       *Server
-	r       *request
-	options UpgradeOptions
-	said    map[string]string // the last progress of each server
-	shared  *cluster.Shared   // see cluster.Upgrade.Shared
+	s        *Server
+	r        *request
+	options  UpgradeOptions
+	said     map[string]string // the last progress of each server
+	shared   *cluster.Shared   // see cluster.Upgrade.Shared
+	prepared bool              // see cluster.Operation.Prepared
+}
+
+func (run *upgradeRun) send(e Event) error { return run.r.out.item(upgradeItem{Event: &e}) }
+
+// prepare does the slow work before the primary's shutdown, and adds that shutdown to the plan's pause.
+func (run *upgradeRun) prepare(ctx context.Context, plan *UpgradePlan) error {
+	p := run.s.newPreparation(run.r, plan.Standbys[0], run.options.AcceptPause, run.send)
+	p.promote, p.afterward = false, time.Duration(plan.Pause)*time.Second-handOverTime
+	p.limit += run.options.maxPause()
+	expected, err := p.run(ctx)
+	run.prepared, plan.Pause = expected.length > 0, max(plan.Pause, expected.length.Seconds())
+	return err
 }
 
 // planUpgrade responds with the plan of an upgrade.
@@ -132,12 +147,12 @@ func (s *Server) upgrade(ctx context.Context, r *request) error {
 		u.Link = plan.Standbys[0]
 	}
 	begun, _, err := s.propose(ctx, r, cluster.Command{
-		Kind: cluster.KindBegin, Operation: cluster.MajorUpgrade, Backend: plan.Primary, Target: plan.Standbys[0], Upgrade: u,
+		Kind: cluster.KindBegin, Operation: cluster.MajorUpgrade, Backend: plan.Primary, Target: plan.Standbys[0], Upgrade: u, Override: run.prepared,
 	})
 	if err != nil {
 		return err
 	}
-	after := begun.Epoch - 1
+	after, work := begun.Epoch-1, s.newWorkReporter(run.send)
 	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
 		for _, e := range eventsAfter(state, after) {
 			if after = e.Epoch; r.out.item(upgradeItem{Event: new(newEvent(e))}) != nil {
@@ -147,7 +162,7 @@ func (s *Server) upgrade(ctx context.Context, r *request) error {
 		if state.Epoch < begun.Epoch {
 			return false, nil
 		}
-		if err := run.sayTasks(ctx, state); err != nil {
+		if err := errors.Join(run.sayTasks(ctx, state), work.report(ctx, state)); err != nil {
 			return true, err
 		}
 		return run.result(ctx, state, plan, begun.Epoch)
@@ -226,6 +241,9 @@ func (run *upgradeRun) plan(ctx context.Context) (plan UpgradePlan, err error) {
 	if err == nil {
 		plan, err = run.rehearse(ctx, before)
 	}
+	if err == nil {
+		err = run.prepare(ctx, &plan)
+	}
 	if err == nil { // A rehearsal takes a while.
 		var now UpgradePlan
 		if now, err = run.checkCluster(ctx); err == nil && (now.Primary != plan.Primary || !slices.Equal(now.Standbys, plan.Standbys)) {
@@ -262,7 +280,7 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 		return plan, conflict("failover.synchronous is strict, but no standby exists until one is rebuilt; --suspend-strict allows commits until then")
 	}
 	for _, p := range status.Problems {
-		if !p.Note {
+		if !p.Note && p.Kind != "replay_slow" { // the preparation lets the standby replay
 			return plan, conflict("pgproxy status reports a problem: %s", strings.TrimPrefix(cmp.Or(p.Node, p.Member)+": "+p.Text, ": "))
 		}
 	}

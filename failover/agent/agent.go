@@ -61,6 +61,7 @@ type Agent struct {
 	logical     *logical.Keeper
 	synchronous *synchronous.Keeper
 	orphans     orphans.Keeper
+	work        *workWatch
 
 	// These topics belong to the loop and its steps. Each owns its fields, and points back to the Agent.
 	slots      slotKeeper
@@ -69,6 +70,10 @@ type Agent struct {
 	extensions extensionChecker
 	upgrade    upgradeKeeper
 	restorer   restorer
+
+	checkpoints checkpointSeries
+	// checkpointRequests carries the requests of Checkpoints to the main loop, which replies with the series.
+	checkpointRequests chan chan *checkpointRun
 
 	stallTimeout time.Duration // see plan.View.StallTimeout; only tests set it
 
@@ -189,6 +194,7 @@ func assemble(cfg Config, deps Deps, dir string) *Agent {
 	}, log)
 	a.disk.path, a.disk.segment = a.server.DataDir, func() uint64 { return a.server.Layout().Segment }
 	a.addKeepers()
+	a.work, a.checkpointRequests = newWorkWatch(a.server), make(chan chan *checkpointRun)
 	a.slots.a, a.problems.a, a.extensions.a, a.upgrade.a, a.restorer.a = a, a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
 	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path(pgupgrade.ArchivingRecord), archive.Off.Names()...)
@@ -223,10 +229,11 @@ func (a *Agent) Local() *cluster.Local {
 	// A comparison that hangs on the disk must not keep the members from getting leases.
 	l.Comparison = a.comparer.current()
 	l.Comparison.Pending = l.Comparison.Pending && l.Server != cluster.ServerHung
+	a.work.report(&l)
 	a.problems.report(&l)
 	a.synchronous.Report(&l)
 	if l.Server == cluster.ServerPrimary {
-		l.WALGivenUp = a.slots.givenUp()
+		l.WALGivenUp, l.VacuumHeld = a.slots.givenUp(), *cmp.Or(a.slots.vacuumHeld.Load(), new([]cluster.VacuumHold))
 	}
 	l.WALDirectory = a.server.Layout().WALDirectory
 	a.archive.Report(&l)
@@ -284,6 +291,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.background.Go(func() { a.shared.Run(ctx) })
 	a.background.Go(func() { a.logical.Run(ctx) })
 	a.background.Go(func() { a.upgrade.run(ctx) })
+	a.background.Go(func() { a.work.run(ctx) })
 	if a.deps.Managed {
 		a.background.Go(func() { a.orphans.Run(ctx, a.server.Conn, a.log) })
 	}

@@ -40,7 +40,7 @@ type Config struct {
 	// the same.
 	Tablespaces map[string]string `yaml:"tablespaces"`
 	Timeout     time.Duration     `yaml:"timeout"` // timeout of one inspection, including its test write to the disk
-	// StopTimeout limits a fast shutdown, and each run of StartCommand or StopCommand. After it the step
+	// StopTimeout limits the time without progress of a fast shutdown, StartCommand or StopCommand. After it the step
 	// fails, or escalates to an immediate shutdown if the step allows that. Without a StopCommand, such a step
 	// escalates after two seconds instead.
 	StopTimeout time.Duration `yaml:"stop_timeout"`

@@ -10,7 +10,7 @@ import (
 // agent does not bring a stopped server back as a standby.
 func (a *Agent) ExpectShutdown() { a.server.ExpectShutdown() }
 
-// StopServer requests a fast shutdown, and waits for it for up to agent.stop_timeout. Call it only after Run has
+// StopServer requests a fast shutdown, and waits for it while it advances. Call it only after Run has
 // returned. The next agent then starts the server as it does after a reboot.
 func (a *Agent) StopServer(ctx context.Context) error {
 	return a.server.StopFast(ctx, a.cfg.StopTimeout)

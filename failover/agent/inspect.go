@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -40,6 +41,7 @@ type inspection struct {
 	// waitsForWAL is true if a standby has replayed all WAL that it has. If it is false, the standby may be
 	// restoring WAL from the archive, or a query may be blocking replay.
 	waitsForWAL bool
+	replayHeld  bool // true if a pause, a delay or a query holds the replay
 	connected   bool // true if the standby's WAL receiver has connected, even just now
 
 	onlyInPlace    string // see cluster.Local.OnlyInPlace
@@ -302,6 +304,8 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 			s.Replays, s.End = false, max(s.End, known.end)
 		}
 		s.waitsForWAL = walWaitEvents[waits] && waits != pauseWaitEvent
+		s.replayHeld = s.Delayed || strings.HasPrefix(waits, "RecoveryConflict") ||
+			slices.Contains([]string{pauseWaitEvent, "relation", "object", "BufferPin", "BufferCleanup"}, waits)
 		if waits == pauseWaitEvent {
 			s.Insufficient, s.err = a.insufficientSettings(ctx)
 		}

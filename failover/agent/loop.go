@@ -27,6 +27,9 @@ type loop struct {
 	// published.
 	readyWaiters []chan struct{}
 
+	replayRate plan.ReplayRate
+	replayTime time.Duration // see cluster.Local.ReplayTime
+
 	task           *task
 	lastProgress   *taskProgress // progress of the last task that has ended
 	lastAction     Action        // action of the running task, or else of the last task
@@ -101,6 +104,8 @@ func (l *loop) run(ctx context.Context) error {
 			l.startInspection(childCtx)
 		case u := <-l.housekeepingDone:
 			l.housekeepingEnded(u)
+		case reply := <-l.a.checkpointRequests:
+			reply <- l.currentCheckpoints(childCtx)
 		case done := <-l.a.inspectRequests:
 			l.queuedWaiters = append(l.queuedWaiters, done)
 			l.startInspection(childCtx)
@@ -192,6 +197,8 @@ func (l *loop) applyInspection(s inspection) {
 			s.Timeline, s.History = l.last.Timeline, l.last.History
 		}
 	}
+	s.Recovering = l.a.work.measured.Load().replaying
+	l.estimateReplay(&s)
 	l.trackChanges(s)
 	l.last, l.fresh = s, true
 	if !s.files.Upgrade.Known {
@@ -237,6 +244,8 @@ func (l *loop) trackChanges(s inspection) {
 		v.StoppingSince = time.Time{}
 	} else if v.StoppingSince.IsZero() {
 		v.StoppingSince = s.began
+	} else if advanced := l.a.work.measured.Load().advanced; advanced.After(v.StoppingSince) {
+		v.StoppingSince = advanced
 	}
 	switch s.State {
 	case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerStarting, cluster.ServerHung, cluster.ServerUnknown:
@@ -269,8 +278,8 @@ func (l *loop) trackChanges(s inspection) {
 	switch {
 	case s.State != cluster.ServerStandby || s.Streaming:
 		v.NotStreamingSince = time.Time{}
-	case v.NotStreamingSince.IsZero() || s.End != l.last.End:
-		// Start timing how long the standby has not streamed. Start again whenever its WAL advances, for
+	case v.NotStreamingSince.IsZero() || s.End != l.last.End || s.Replayed != l.last.Replayed:
+		// Start timing how long the standby has not streamed. Start again whenever its WAL or replay advances, for
 		// example from the archive.
 		v.NotStreamingSince = s.began
 	}
@@ -334,6 +343,7 @@ func (l *loop) advance(ctx context.Context) {
 	}
 	v.Server.LogGone = l.walRemovedOn != "" && l.walRemovedOn == primaryOf(v.State)
 	v.Replay.Observe(v, l.task != nil)
+	l.expectWork()
 	l.report()
 	for _, done := range l.readyWaiters {
 		close(done)
@@ -380,10 +390,10 @@ func primaryOf(s *cluster.State) string {
 func (l *loop) preempt(s Step) {
 	switch l.task.step.Action {
 	case ActionRebuild, ActionRewind, ActionStartStandby, ActionRestartStandby, ActionFollow, ActionDetach, ActionCheckpoint, ActionCleanUp:
-	case ActionStopClean:
-		// The leader has stopped waiting for the clean shutdown and wants this server to be the primary
-		// again.
-		if s.Action == ActionRestartPrimary {
+	case ActionStopClean, ActionStartPrimary, ActionRestartPrimary:
+		// These steps last as long as the server works. A failover does not wait for that (S2), and neither does a
+		// switchover that the leader has given up.
+		if s.Action == ActionKill || s.Action == ActionRestartPrimary && l.task.step.Action == ActionStopClean {
 			l.task.cancel()
 		}
 		return
@@ -392,18 +402,18 @@ func (l *loop) preempt(s Step) {
 			l.task.cancel()
 		}
 		return
-	case ActionNone, ActionStartPrimary, ActionRestartPrimary, ActionStopHard, ActionKill, ActionEndSenders, ActionPromote, ActionFence,
+	case ActionNone, ActionStopHard, ActionKill, ActionEndSenders, ActionPromote, ActionFence,
 		ActionUndoConvert, ActionSwitchVersion:
 		// These steps are short, or must not be left half done.
 		return
 	}
 	switch s.Action {
-	case ActionKill, ActionPromote, ActionStopClean, ActionStopHard, ActionDetach, ActionSwitchVersion:
+	case ActionKill, ActionPromote, ActionStopClean, ActionStopHard, ActionDetach, ActionSwitchVersion, ActionFence:
 		if s.Action != l.task.step.Action {
 			l.task.cancel()
 		}
 	case ActionNone, ActionStartPrimary, ActionStartStandby, ActionRestartPrimary, ActionRestartStandby, ActionEndSenders, ActionCheckpoint, ActionFollow,
-		ActionRewind, ActionRebuild, ActionFence, ActionCleanUp, ActionConvert, ActionUndoConvert:
+		ActionRewind, ActionRebuild, ActionCleanUp, ActionConvert, ActionUndoConvert:
 	}
 }
 
@@ -623,7 +633,7 @@ func (l *loop) upstreamStable() bool {
 func changesDecision(before, after *cluster.Local) bool {
 	x, y := *before, *after
 	for _, l := range []*cluster.Local{&x, &y} {
-		l.Age, l.Progress, l.Detail, l.Streamed, l.WAL = 0, 0, "", 0, nil
+		l.Age, l.Progress, l.Detail, l.Streamed, l.Replayed, l.WAL = 0, 0, "", 0, 0, nil
 		if l.Operation == 0 && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby) {
 			// Ignore the WAL position of a running server outside a failover or switchover, because it
 			// advances constantly.

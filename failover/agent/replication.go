@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,7 +25,9 @@ const (
 	detachTimeout = 5 * time.Second
 	// promoteQueryTimeout limits one round of queries to a server that is being promoted.
 	promoteQueryTimeout = time.Minute
-	// checkpointTimeout limits a checkpoint.
+	// checkpointStall is how long a local checkpoint may make no progress.
+	checkpointStall = time.Minute
+	// checkpointTimeout limits one wait for slow work on another server. That work continues, and the step is retried.
 	checkpointTimeout = 10 * time.Minute
 )
 
@@ -119,7 +122,7 @@ func (a *Agent) setReplication(dataDir, conninfo, slot string) error {
 
 // checkpoint runs a checkpoint on the local server and waits for it.
 func (a *Agent) checkpoint(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
+	ctx, cancel := a.server.WhileAdvancing(ctx, max(checkpointStall, a.cfg.StopTimeout))
 	defer cancel()
 	conn, err := a.server.Connect(ctx)
 	if err != nil {
@@ -127,7 +130,7 @@ func (a *Agent) checkpoint(ctx context.Context) error {
 	}
 	defer query.Close(conn)
 	if _, err := query.Rows(ctx, conn, "CHECKPOINT"); err != nil {
-		return fmt.Errorf("run checkpoint: %w", err)
+		return fmt.Errorf("run checkpoint: %w", cmp.Or(context.Cause(ctx), err))
 	}
 	return nil
 }

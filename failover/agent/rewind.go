@@ -51,7 +51,7 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
-	if err := a.server.StopHard(ctx); err != nil {
+	if err := a.server.StopInOrder(ctx); err != nil {
 		return err
 	}
 	// The plan may have chosen the rewind before the cluster state had the new timeline's history.

@@ -26,7 +26,7 @@ const maxObservationAge = 10 * time.Second
 // slotQuery reads the permanent physical replication slots.
 const slotQuery = `SELECT slot_name, restart_lsn,
 	greatest(0, pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn))::bigint,
-	active, wal_status = 'lost', coalesce(xmin, catalog_xmin) IS NOT NULL
+	active, wal_status = 'lost', coalesce(xmin, catalog_xmin) IS NOT NULL, xmin IS NOT NULL
 	FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary`
 
 func readSlots(rows [][]string) []plan.Slot {
@@ -35,6 +35,7 @@ func readSlots(rows [][]string) []plan.Slot {
 		r := query.Reader{Row: row}
 		all = append(all, plan.Slot{
 			Name: r.Text(), Restart: r.LSN(), RetainedBytes: r.Number(), Active: r.Text() == "t", Lost: r.Text() == "t", HasXmin: r.Text() == "t",
+			HoldsRows: r.Text() == "t",
 		})
 	}
 	return all
@@ -58,6 +59,9 @@ type slotKeeper struct {
 	lastFree   uint64 // free bytes on the disk of pg_wal at the previous update
 	lastFreeAt time.Time
 	space      atomic.Pointer[slotSpace]
+
+	vacuumHeld atomic.Pointer[[]cluster.VacuumHold]
+	xminWait   time.Duration // takes the place of the constant; only tests set it
 }
 
 // update applies the changes that plan.NextSlots returns to the local server. It uses the persistent
@@ -102,6 +106,7 @@ func (k *slotKeeper) update(ctx context.Context, last inspection) error {
 		v.Mirrored = next
 	}
 	k.readSpace(ctx, &v, segment, maxWAL)
+	k.freeVacuum(ctx, &v)
 	var failed error
 	var givenUp []string
 	for _, c := range plan.NextSlots(v) {

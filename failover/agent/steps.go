@@ -80,7 +80,7 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		}
 		return a.startStandby(ctx, source)
 	case ActionRestartPrimary:
-		if err := a.server.StopHard(ctx); err != nil {
+		if err := a.server.StopInOrder(ctx); err != nil {
 			return err
 		}
 		a.server.AwaitUnitStopped(ctx)
@@ -115,10 +115,10 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 				return &finalError{err}
 			}
 		}
-		if err := a.checkpoint(ctx); err != nil {
-			return &finalError{err}
+		if c := a.Checkpoints(ctx); c.Failed != "" {
+			return final("%s", c.Failed)
 		}
-		return nil
+		return ctx.Err()
 	case ActionDetach:
 		return a.detach(ctx)
 	case ActionPromote:

@@ -130,7 +130,7 @@ func (k *upgradeKeeper) runStep(ctx context.Context, t *task) error {
 	}
 }
 
-// convert runs pg_upgrade and tests the result, within what is left of the operator's limit for the pause. After any
+// convert runs pg_upgrade and tests the result, within the operator's limit, which excludes the shutdown. After any
 // failure, ActionUndoConvert is the next step.
 func (k *upgradeKeeper) convert(ctx context.Context, t *task, h *pgupgrade.Host) error {
 	f := UpgradeFiles{Operation: t.step.Operation}
@@ -141,8 +141,7 @@ func (k *upgradeKeeper) convert(ctx context.Context, t *task, h *pgupgrade.Host)
 		h.StandbySlot = plan.SlotName(standby)
 	}
 	limit := t.state.Upgrade.MaxPause
-	left := limit - max(t.state.Operation.Since.Sub(t.state.Interruption.Since), 0)
-	ctx, cancel := context.WithTimeoutCause(ctx, left, fmt.Errorf("the pause has reached its limit of %v", limit))
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("the pause has reached its limit of %v", limit))
 	defer cancel()
 	err := k.a.server.EndLingering(ctx, k.a.cfg.StopTimeout) // The archiver may still have the last segments to archive.
 	if err == nil {

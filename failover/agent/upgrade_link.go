@@ -27,7 +27,7 @@ const (
 	// lastReplayStall is how long the replay of the old version's last WAL may stand still. It exceeds the default of
 	// max_standby_streaming_delay.
 	lastReplayStall = 40 * time.Second
-	// lastShutdownTimeout limits the old version's fast shutdown, which writes all changed buffers.
+	// lastShutdownTimeout is how long the old version's fast shutdown may make no progress.
 	lastShutdownTimeout = 5 * time.Minute
 	// bundleChunk is the number of bytes that one query reads from the bundle, and bundleTimeout limits that query.
 	bundleChunk   = 1 << 20

@@ -144,3 +144,10 @@ const (
 	FetchingForSite  Code = "fetching_for_site"
 	NoRemoteStandby  Code = "no_remote_standby"
 )
+
+// These codes require format level 11.
+const (
+	CrashRecovery     Code = "crash_recovery"
+	FetchingForReplay Code = "fetching_for_replay"
+	FetchingAsTarget  Code = "fetching_as_target"
+)

@@ -16,6 +16,9 @@ var Wording = map[Code]string{
 	NoRemoteStandby:     "no standby at another site is available to confirm commits",
 	FetchingForSite:     "{standby} is fetching WAL from {backend}, because it is at the site of the old primary",
 	FetchingForMatch:    "{standby} is fetching WAL from {backend}, because its host matches the databases better",
+	FetchingForReplay:   "{standby} is fetching WAL from {backend}, because it can accept writes sooner",
+	FetchingAsTarget:    "{standby} is fetching WAL from {backend}, because an operator has named it",
+	CrashRecovery:       "recovering: its crash recovery has taken {duration}, and a standby has every acknowledged commit",
 
 	Superseded:         "{backend} is a primary on timeline {timeline}, and {primary} accepts no sessions",
 	SeveralPrimaries:   "several servers are primaries, and their WAL positions are unavailable",

@@ -27,6 +27,9 @@ func (e *edit) begin(old *Backend, c Command) error {
 		if old.Name != e.LastPrimary() {
 			return fmt.Errorf("%s is not the primary", old.Name)
 		}
+		if c.Override && e.Backend(c.Target) == nil {
+			return fmt.Errorf("no backend %q", c.Target)
+		}
 		o.Phase = PhaseBarrier
 		e.clearPrimary(c)
 		if old.Status == StatusUp {
@@ -50,8 +53,11 @@ func (e *edit) begin(old *Backend, c Command) error {
 		return fmt.Errorf("operation %d: %w", c.Operation, ErrUnknown)
 	}
 	e.addEvent(Event{Kind: operationEvents[c.Operation].begins, Backend: old.Name, Reason: c.Reason, Cause: c.Cause})
-	o.ID = e.Epoch
+	o.ID, o.Prepared = e.Epoch, c.Override && o.Kind.Planned()
 	e.Operation = &o
+	if c.Override && o.Kind == Failover {
+		e.recordAcceptedLoss(c.Target, c)
+	}
 	if o.Kind == MajorUpgrade {
 		e.Upgrade = &Upgrade{ID: o.ID, Version: c.Upgrade.Version, MaxPause: c.Upgrade.MaxPause, Shared: c.Upgrade.Shared, Link: c.Upgrade.Link}
 	}

@@ -233,6 +233,7 @@ type Command struct {
 	// Override is set in a KindAdoptPrimary to accept Backend with any timeline and system identifier. Unlike
 	// Renew, it marks no server to be rebuilt, so it suits a cluster without agents. A KindClearPrimary with
 	// Override forgets the former primary, the timeline and the system identifier. For KindAcceptLoss, see acceptLoss.
+	// The KindBegin of a failover has it to accept a loss for Target, and that of another operation to set Operation.Prepared.
 	Override bool          `json:"override,omitempty"`
 	Takeover *Takeover     `json:"takeover,omitempty"` // used by KindTakeover
 	CatchUp  *CatchUp      `json:"catch_up,omitempty"` // used by KindCatchUp
@@ -278,7 +279,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil:
+	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil, c.Kind == KindBegin && c.Override, c.CatchUp != nil && (c.CatchUp.Sooner || c.CatchUp.Named):
 		return Release130
 	case c.Sites != nil, c.Chosen != nil && c.Chosen.Rule.OtherSite, c.CatchUp != nil && c.CatchUp.Near:
 		return Release120

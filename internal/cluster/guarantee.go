@@ -313,15 +313,20 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 		return e.acceptDiskLoss(b, c)
 	case e.Guarantee == nil && e.Successor == b.Name, e.Guarantee != nil && e.Guarantee.Accepted == b.Name:
 		return nil
-	case e.Guarantee == nil:
-		e.Successor = b.Name
-	default:
+	}
+	e.recordAcceptedLoss(b.Name, c)
+	return nil
+}
+
+func (e *edit) recordAcceptedLoss(standby string, c Command) {
+	if e.Guarantee == nil {
+		e.Successor = standby
+	} else {
 		next := *e.Guarantee
-		next.Accepted = b.Name
+		next.Accepted = standby
 		e.Guarantee = &next
 	}
-	e.addEvent(Event{Kind: EventLossAccepted, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
-	return nil
+	e.addEvent(Event{Kind: EventLossAccepted, Backend: standby, Reason: c.Reason, Cause: c.Cause})
 }
 
 // withdrawAcceptedLoss cancels a pending promote --accept-loss.

@@ -87,7 +87,7 @@ type Operation struct {
 	Kind      OperationKind `json:"kind"`
 	Phase     Phase         `json:"phase"`
 	Old       string        `json:"old"`                 // primary that is being replaced
-	Target    string        `json:"target,omitempty"`    // the standby for a switchover, or for the rollback of an upgrade
+	Target    string        `json:"target,omitempty"`    // the standby that an operator has named, or that for the rollback of an upgrade
 	Candidate string        `json:"candidate,omitempty"` // the server that is being promoted, in PhasePromote
 	Began     time.Time     `json:"began"`
 	Since     time.Time     `json:"since"` // when Phase began
@@ -101,6 +101,8 @@ type Operation struct {
 	// Forced is true if the old primary of a switchover cannot write its files, so that no clean shutdown is
 	// attempted.
 	Forced bool `json:"forced,omitempty"`
+	// Prepared is true if the operator's command has let Target catch up, and has accepted the lag that remains.
+	Prepared bool `json:"prepared,omitempty"`
 	// CatchUp is non-nil while a standby fetches WAL from another standby in PhaseDetach. It is immutable.
 	CatchUp *CatchUp `json:"catch_up,omitempty"`
 }

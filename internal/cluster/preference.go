@@ -30,11 +30,15 @@ type CatchUp struct {
 	End      LSN    `json:"end"`      // end of the source's WAL
 	// Optional is true if Backend already has every synchronous commit.
 	Optional bool `json:"optional,omitempty"`
-	// Limited is true if Backend is preferred only because its host matches the databases, or because it is Near. The
+	// Limited is true if Backend is preferred only because its host matches the databases, or for a reason below. The
 	// failover then continues without it after a time limit. It requires Release120.
 	Limited bool `json:"limited,omitempty"`
 	// Near is true if Backend is preferred because it is at the old primary's site. It is set only with Limited.
 	Near bool `json:"near,omitempty"`
+	// Sooner is true if Backend is preferred because it has less WAL to replay, and Named if it is Operation.Target. Both
+	// are set only with Limited, and require Release130.
+	Sooner bool `json:"sooner,omitempty"`
+	Named  bool `json:"named,omitempty"`
 }
 
 // ReachedBy reports whether a server whose WAL ends at the given position has all WAL of the source.

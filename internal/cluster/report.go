@@ -375,6 +375,10 @@ type Local struct {
 	Task     string  `json:"task,omitempty"`     // running task, such as "rewind" or "rebuild"; empty if there is none
 	Progress float64 `json:"progress,omitempty"` // progress of Task, from 0 to 1
 	Detail   string  `json:"detail,omitempty"`   // description of Task for the operator
+	Work     Work    `json:"work,omitzero"`
+	// Replayed is the replay position of a standby, and ReplayTime the estimated time until it reaches End.
+	Replayed   LSN           `json:"replayed,omitempty"`
+	ReplayTime time.Duration `json:"replay_time,omitempty"`
 	// reason why the last task failed or why the agent refuses to act; empty if there is none
 	Trouble string `json:"trouble,omitempty"`
 
@@ -406,6 +410,8 @@ type Local struct {
 
 	// WALGivenUp lists the standbys whose WAL this primary has given up for space, until they stream again.
 	WALGivenUp []string `json:"wal_given_up,omitempty"`
+	// VacuumHeld lists the standbys whose slots on this primary keep vacuum from removing rows.
+	VacuumHeld []VacuumHold `json:"vacuum_held,omitempty"`
 	// SpaceUsers describes what takes up space that the agent does not free, while a disk is nearly full.
 	SpaceUsers []string `json:"space_users,omitempty"`
 
@@ -422,6 +428,13 @@ type Local struct {
 	// Problems lists lasting conditions that the agent reports for the operator but does not fix.
 	Problems []LocalProblem `json:"problems,omitempty"`
 	Disk     *LocalDisk     `json:"disk,omitempty"` // state of the DRBD disk; nil if the server has none
+}
+
+// VacuumHold is a standby's slot that has an xmin.
+type VacuumHold struct {
+	Backend string `json:"backend"`
+	Slot    string `json:"slot"`
+	Failed  string `json:"failed,omitempty"` // why the xmin of a standby that has long been absent cannot be released
 }
 
 // These values of Local.Task are the stages of a rebuild with agent.rebuild_command.

@@ -27,6 +27,8 @@ type Snapshot struct {
 	OnlyReads   bool // the cluster is a standby cluster, and a standby is up
 	Synchronous bool // the member's configuration enables failover.synchronous
 
+	PauseLimit time.Duration // the longest expected pause with which a planned change proceeds
+
 	// The remaining fields apply to a cluster of two members.
 	Started       time.Time // when the member started
 	Indispensable []string  // members whose loss would stop writes
@@ -62,7 +64,7 @@ var rules = []func(*Snapshot) []Finding{
 	recorded, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall,
-	primary, servers, members, frequentSilences,
+	primary, crashRecovery, stalledWork, slowReplay, servers, members, frequentSilences,
 }
 
 // Find returns the current problems and notes.
@@ -70,7 +72,7 @@ func Find(s Snapshot) (all []Finding) {
 	for _, rule := range rules {
 		all = append(all, rule(&s)...)
 	}
-	return all
+	return s.addVacuumHolds(all)
 }
 
 // Recorded returns the findings that follow from the cluster state alone.

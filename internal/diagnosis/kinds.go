@@ -62,8 +62,32 @@ var Kinds = []Kind{
 	{
 		Name: "operation_late", Public: unchanged,
 		Text:    "the %s is taking longer than expected; see pgproxy events",
-		Meaning: "A failover or switchover has been running for more than a minute, or an upgrade for a minute more than its `--max-pause`.",
+		Meaning: "A failover or switchover has been running for more than a minute, or an upgrade for a minute more than its `--max-pause`. A planned change that advances is not reported.",
 		Remedy:  "Run `pgproxy events` to see which step it is waiting for.",
+	},
+	{
+		Name: "crash_recovery", Public: unchanged,
+		Text:    "the primary is in %s",
+		Meaning: "The primary is replaying its WAL [after a crash](busy-servers.md#crash-recovery), and accepts no connections.",
+		Remedy:  "Wait, which loses nothing, or run the command that the problem names.",
+	},
+	{
+		Name: "work_stalled", Public: unchanged,
+		Text:    "the %s has stopped making progress; check the server log and the disk",
+		Meaning: "A checkpoint, shutdown, start, crash recovery or promotion has made no [progress](busy-servers.md#time-limits) for 30 s, or a rewind or copy for five minutes.",
+		Remedy:  "Check the server log and the disk. For a copy, also check the primary and the network.",
+	},
+	{
+		Name: "replay_slow", Public: unchanged,
+		Text:    "a failover would be slow, because every standby has much WAL to replay: %s",
+		Meaning: "Every standby that can be promoted needs longer than `hold.timeout`, and longer than 30 s, to [replay its WAL](busy-servers.md#standbys-with-a-backlog).",
+		Remedy:  "Write more slowly, or give a standby faster storage or fewer reads.",
+	},
+	{
+		Name:    "vacuum_held",
+		Text:    "the slot of the absent standby holds back vacuum on the primary, and pgproxy cannot release it: %s",
+		Meaning: "The primary's agent could not [release the xmin](busy-servers.md#absent-standbys-and-vacuum) of the slot, so tables grow.",
+		Remedy:  "Admit a local replication connection in `pg_hba.conf`, bring the standby back, or drop the slot.",
 	},
 	{
 		Name: "split_brain", Public: public.Text,

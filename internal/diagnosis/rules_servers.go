@@ -21,6 +21,7 @@ func primary(s *Snapshot) []Finding {
 	hasPrimary := slices.ContainsFunc(s.State.Backends, func(b cluster.Backend) bool { return b.Role == cluster.RolePrimary })
 	switch o := s.State.Operation; {
 	case s.CutOff:
+	case o != nil && o.Kind.Planned() && s.Reports.Advancing():
 	case o != nil && s.Now.Sub(o.Began) > operationGrace+cmp.Or(s.State.Upgrading(), &cluster.Upgrade{}).MaxPause:
 		return []Finding{found(Finding{Kind: "operation_late"}, o.Kind.String())}
 	case o == nil && !hasPrimary && !s.NoBackends && !s.OnlyReads:
@@ -52,7 +53,10 @@ func (s *Snapshot) handled(b *cluster.Backend) bool {
 			return true
 		}
 	}
-	return s.Task(b) != "" || slices.ContainsFunc(s.State.Problems, func(p cluster.Problem) bool {
+	if l := s.Reports.RecoveringPrimary(s.State); l != nil && l.Backend == b.Name {
+		return true
+	}
+	return s.step(b) != "" || slices.ContainsFunc(s.State.Problems, func(p cluster.Problem) bool {
 		return p.Backend == b.Name &&
 			(p.Kind == cluster.ProblemRecoveryWaits || p.Kind == cluster.ProblemAgentLockedOut || p.Kind == cluster.ProblemNotAdopted)
 	})

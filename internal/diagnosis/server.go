@@ -1,6 +1,7 @@
 package diagnosis
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -31,6 +32,14 @@ const startingGrace = 30 * time.Second
 
 // Task returns the automatic activity on b, such as "rewind 60%" or "starting", or "" if there is none.
 func (s *Snapshot) Task(b *cluster.Backend) string {
+	if l := s.agent(b); l != nil && l.Work.For >= time.Second && b.Status != cluster.StatusRecovering && b.Status != cluster.StatusDetached {
+		return cmp.Or(l.DescribeWork(), s.step(b))
+	}
+	return s.step(b)
+}
+
+// step is like Task, but leaves out the server's own work.
+func (s *Snapshot) step(b *cluster.Backend) string {
 	switch l := s.agent(b); {
 	case l == nil:
 	case l.Task != "" && l.Progress != 0:

@@ -263,7 +263,7 @@ cannot be moved, because it always follows the primary.`,
 
 func (c *console) promoteCommand() *cobra.Command {
 	var wait time.Duration
-	var acceptLoss, hostOff, loseSlots bool
+	var acceptLoss, acceptPause, hostOff, loseSlots bool
 	cmd := &cobra.Command{
 		Use:     "promote NODE",
 		Aliases: []string{"switchover"},
@@ -281,6 +281,11 @@ Such a difference does not prevent the switchover.
 It also lists the logical replication slots of which NODE has no ready copy, and waits up to a
 minute for the copies of protected slots. If one is still missing and failover.logical_slots is
 set, it changes nothing. With --lose-slots it neither waits nor refuses.
+
+While clients are still served, NODE catches up and the primary repeats its checkpoint. The command
+then states the expected pause. It changes nothing if that exceeds both hold.timeout and 30s,
+unless you use --accept-pause. A primary that is in crash recovery is stopped at once instead. That
+needs --accept-loss unless a standby is known to have every acknowledged commit.
 
 Running transactions have hold.drain (default 1s) to finish and are then aborted. The command
 lists those that have already run for a second or more. With --wait it waits for them first, and
@@ -319,15 +324,23 @@ exit status is 0 if NODE has become the primary, and 1 if the command failed or 
 				sentence, err := promote(ctx, args[0], c.printEvent)
 				return sentence, explainInterruption(ctx, err, "the failover")
 			}
+			if c.prompt.asks() {
+				pause, err := client.PrepareSwitchover(ctx, args[0], acceptPause, c.printEvent)
+				if err != nil {
+					return "", err
+				}
+				fmt.Fprintln(c.prompt.out, printable(pause))
+			}
 			if err := c.prompt.confirm(func() string { return promotePrompt(ctx, client, args[0], wait > 0) }); err != nil {
 				return "", err
 			}
-			sentence, err := client.Switchover(ctx, args[0], pcp.SwitchoverOptions{Wait: wait, LoseSlots: loseSlots}, c.printEvent)
+			sentence, err := client.Switchover(ctx, args[0], pcp.SwitchoverOptions{Wait: wait, LoseSlots: loseSlots, AcceptPause: acceptPause}, c.printEvent)
 			return sentence, explainInterruption(ctx, err, "the switchover")
 		}),
 	}
 	cmd.Flags().DurationVar(&wait, "wait", 0, "wait up to this long for running transactions before starting the switchover")
 	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "replace a lost primary and discard the commits that exist only on it")
+	cmd.Flags().BoolVar(&acceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
 	cmd.Flags().BoolVar(&hostOff, "host-is-off", false, "with --accept-loss, confirm that the primary's host is off, and return to the version from before an upgrade")
 	cmd.Flags().BoolVar(&loseSlots, "lose-slots", false, "switch over even if protected logical slots have no ready copy on NODE")
 	return c.confirmable(cmd)

@@ -41,10 +41,13 @@ func newConfirmer(in io.Reader, out io.Writer, yes bool) confirmer {
 	return confirmer{in: in, out: out, interactive: terminalWidth(i) > 0 && terminalWidth(o) > 0, yes: yes}
 }
 
+// asks reports whether confirm would show a prompt.
+func (a *confirmer) asks() bool { return !a.yes && a.interactive }
+
 // confirm shows the prompt that question returns, and returns errNotConfirmed unless the operator agrees. It
 // skips an empty prompt, which means that the command itself will report an error.
 func (a *confirmer) confirm(question func() string) error {
-	if a.yes || !a.interactive {
+	if !a.asks() {
 		return nil
 	}
 	text := question()

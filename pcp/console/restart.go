@@ -11,7 +11,8 @@ import (
 )
 
 func (c *console) restartCommand() *cobra.Command {
-	var pending, dryRun bool
+	var o pcp.RestartOptions
+	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "restart",
 		Short: "Restart all PostgreSQL servers, one at a time",
@@ -26,6 +27,9 @@ a restart on the primary, or if a setting such as max_connections is lowered. Cl
 that like a switchover. The plan lists what a switchover would change for clients. Detached servers
 and servers without an agent are left out.
 
+The plan states the expected pause of writes, for which the primary runs checkpoints. The command
+changes nothing if that exceeds both hold.timeout and 30s, unless you use --accept-pause.
+
 The command stops at the first failure. After Ctrl-C or a lost connection, the cluster completes
 the current step. Run the command again within a day to continue with the remaining servers.`,
 		Example: "  pgproxy restart --pending --dry-run",
@@ -36,27 +40,28 @@ the current step. Run the command again within a day to continue with the remain
 				return err
 			}
 			defer client.Close()
-			return c.restart(cmd.Context(), client, pending, dryRun)
+			return c.restart(cmd.Context(), client, o, dryRun)
 		},
 	}
-	cmd.Flags().BoolVar(&pending, "pending", false, "restart only the servers on which a changed setting waits for a restart")
+	cmd.Flags().BoolVar(&o.Pending, "pending", false, "restart only the servers on which a changed setting waits for a restart")
+	cmd.Flags().BoolVar(&o.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the plan and change nothing")
 	return c.confirmable(cmd)
 }
 
 // restart shows a plan and runs it. If the plan changes in between, for example because the copy of a logical slot
 // becomes ready, it starts once more with the new one.
-func (c *console) restart(ctx context.Context, client *pcp.Client, pending, dryRun bool) error {
-	err := c.planAndRestart(ctx, client, pending, dryRun)
+func (c *console) restart(ctx context.Context, client *pcp.Client, o pcp.RestartOptions, dryRun bool) error {
+	err := c.planAndRestart(ctx, client, o, dryRun)
 	if errors.Is(err, pcp.ErrPlanChanged) {
 		fmt.Fprintln(c.notes, "the plan has changed; this is the new one:")
-		err = c.planAndRestart(ctx, client, pending, dryRun)
+		err = c.planAndRestart(ctx, client, o, dryRun)
 	}
 	return err
 }
 
-func (c *console) planAndRestart(ctx context.Context, client *pcp.Client, pending, dryRun bool) error {
-	plan, err := client.PlanRestart(ctx, pending, c.printEvent)
+func (c *console) planAndRestart(ctx context.Context, client *pcp.Client, o pcp.RestartOptions, dryRun bool) error {
+	plan, err := client.PlanRestartWith(ctx, o, c.printEvent)
 	if err != nil {
 		return err
 	}
@@ -73,7 +78,8 @@ func (c *console) planAndRestart(ctx context.Context, client *pcp.Client, pendin
 			return err
 		}
 	}
-	sentence, err := client.Restart(ctx, pcp.RestartOptions{Pending: pending, Steps: plan.Steps}, c.printEvent)
+	o.Steps = plan.Steps
+	sentence, err := client.Restart(ctx, o, c.printEvent)
 	if err == nil {
 		return c.printResult(sentence)
 	}

@@ -24,6 +24,8 @@ func (s clusterStatus) Advice() string {
 	case s.CutOff != nil || w.NoBackends:
 	case unadopted != nil:
 		return "if " + unadopted.Node + " has the current data, " + s.run("adopt "+unadopted.Node)
+	case s.problem("crash_recovery") != nil:
+		return `wait until the crash recovery has ended, or see "Crash recovery" in busy-servers.md`
 	case w.Operation != nil && !stuck && (noPrimary || w.Outage != nil):
 		return "wait until the " + w.Operation.Kind + " has ended"
 	case noPrimary && w.Patroni:

@@ -50,7 +50,8 @@ The old data directories stay until you run "sudo pgproxy upgrade finish" on eac
 			return c.upgrade(cmd.Context(), client, o, dryRun)
 		},
 	}
-	cmd.Flags().DurationVar(&maxPause, "max-pause", pcp.DefaultMaxPause, "roll back if writes have waited this long")
+	cmd.Flags().DurationVar(&maxPause, "max-pause", pcp.DefaultMaxPause, "roll back if writes have waited this long since the primary's shutdown")
+	cmd.Flags().BoolVar(&o.AcceptPause, "accept-pause", false, "proceed even if a slow shutdown makes the pause much longer than --max-pause")
 	cmd.Flags().BoolVar(&o.SuspendStrict, "suspend-strict", false, "with failover.synchronous: strict, allow commits until a standby is rebuilt")
 	cmd.Flags().BoolVar(&o.LoseSlots, "lose-slots", false, "upgrade from a version before 17 although that loses the logical slots")
 	cmd.Flags().BoolVar(&o.LinkStandby, "link-standby", false, "let the first standby keep its table files instead of copying them")

@@ -20,6 +20,8 @@ var (
 		"WAL that the primary keeps for the logical slot.", []string{"slot"}, nil)
 	slotCopiesMetric = prometheus.NewDesc("pgproxy_logical_slot_ready_copies",
 		"Number of servers that have a ready copy of the logical slot.", []string{"slot"}, nil)
+	replayMetric = prometheus.NewDesc("pgproxy_backend_replay_estimate_seconds",
+		"Estimated time that a standby with an agent needs to replay the WAL that it has received. Its promotion would take that long.", []string{"backend"}, nil)
 	siteMetric = prometheus.NewDesc("pgproxy_site_info",
 		"1 for each member and each server of a cluster with sites, labeled by its site.", []string{"site", "member", "backend"}, nil)
 	siteLossMetric = prometheus.NewDesc("pgproxy_site_loss",
@@ -39,6 +41,7 @@ func (statusCollector) Describe(all chan<- *prometheus.Desc) {
 	all <- slotActiveMetric
 	all <- slotRetainedMetric
 	all <- slotCopiesMetric
+	all <- replayMetric
 	all <- siteMetric
 	all <- siteLossMetric
 }
@@ -66,6 +69,9 @@ func (c statusCollector) Collect(all chan<- prometheus.Metric) {
 			all <- prometheus.MustNewConstMetric(slotRetainedMetric, prometheus.GaugeValue, float64(s.RetainedBytes), s.Name)
 			all <- prometheus.MustNewConstMetric(slotCopiesMetric, prometheus.GaugeValue, float64(len(s.Copies)), s.Name)
 		}
+	}
+	for backend, seconds := range status.Replay {
+		all <- prometheus.MustNewConstMetric(replayMetric, prometheus.GaugeValue, seconds, backend)
 	}
 	collectSites(all, status)
 }

@@ -64,6 +64,8 @@ type Server struct {
 	// recovery_min_apply_delay.
 	Replayed     cluster.LSN
 	DelaysReplay bool
+	// Recovering is the start of the WAL segment that a starting server is replaying, or 0 if that is unknown.
+	Recovering cluster.LSN
 	// ReplayTimeline is the timeline that replay had reached after Replayed was read. It is known only for a restored
 	// server that waits for WAL or streams, and otherwise 0.
 	ReplayTimeline uint32
@@ -114,7 +116,7 @@ type View struct {
 	// because no inspection can detect it.
 	Tried map[Action]Attempt
 
-	StoppingSince time.Time // when the shutdown was first seen; zero if the server is not shutting down
+	StoppingSince time.Time // when the shutdown was first seen or last advanced; zero if the server is not shutting down
 	Stopped       StopCause
 	// Updated is true if the postgres binary has changed since the server last ran and no package manager is
 	// running.

@@ -39,7 +39,7 @@ func nextBeforeBarrier(v View, b *cluster.Backend, o *cluster.Operation) Step {
 	if o.Old != v.Backend {
 		return nextAsStandby(v, b)
 	}
-	// Run one checkpoint per operation, but none during an outage. No client would benefit then, and on a
+	// Run one series of checkpoints per operation, but none during an outage. No client would benefit then, and on a
 	// full disk the checkpoint would crash the server.
 	if v.Server.State == cluster.ServerPrimary && !v.stepDone(ActionCheckpoint, o.ID) && v.State.Outage == nil {
 		return Step{Action: ActionCheckpoint, Why: "the server is about to be stopped for " + o.Kind.Indefinite()}
@@ -193,7 +193,7 @@ func Report(v View) cluster.Local {
 		Backend: v.Backend, Server: s.State, Clean: s.Clean, WasPrimary: s.State == cluster.ServerStopped && s.WasPrimary && !s.Backup,
 		SystemID: s.SystemID, Timeline: s.Timeline, End: s.End, History: s.History, Marker: v.Files.Marker, DiskSlow: s.DiskSlow,
 		Delayed: s.Delayed, Fenced: v.Files.Fenced, NoHotStandby: s.NoHotStandby, Restores: s.Restores, Restart: v.Restart, WAL: s.WAL,
-		OldVersion: v.Files.Upgrade.Kept,
+		OldVersion: v.Files.Upgrade.Kept, Replayed: s.Replayed,
 	}
 	if v.State == nil {
 		return l

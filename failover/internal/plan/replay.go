@@ -37,7 +37,7 @@ type Unusable struct {
 // same record again and again makes no progress.
 type ReplayWatch struct {
 	replayed cluster.LSN
-	fetched  cluster.LSN // end of the WAL in pg_wal, the only measure while the server accepts no connections
+	fetched  cluster.LSN // end of the WAL in pg_wal, which also grows while the server accepts no connections
 	stalled  time.Duration
 	at       time.Time
 }
@@ -50,7 +50,7 @@ func (w *ReplayWatch) Observe(v *View, busy bool) {
 		return
 	}
 	s, b, before := &v.Server, v.State.Backend(v.Backend), *w
-	if w.replayed = max(w.replayed, s.Replayed); s.State == cluster.ServerStarting && s.WAL != nil {
+	if w.replayed = max(w.replayed, s.Replayed, min(s.Recovering, v.replayTarget())); s.State == cluster.ServerStarting && s.WAL != nil {
 		// A backup that is not consistent at the target never will be, however much WAL it receives.
 		w.fetched = max(w.fetched, min(s.WAL.Low, v.replayTarget()))
 	}

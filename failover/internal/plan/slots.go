@@ -22,6 +22,8 @@ type Slot struct {
 	Unused  time.Duration
 	Lost    bool // true if the slot was invalidated by max_slot_wal_keep_size
 	HasXmin bool // true if the slot holds back vacuum because of hot_standby_feedback
+	// HoldsRows is true if that applies to all tables, and not only to the system catalogs.
+	HoldsRows bool
 }
 
 // IsExternalSlot reports whether a slot belongs to a receiver outside the cluster rather than to pgproxy.

@@ -238,3 +238,15 @@ func (m *member) ownBackend() string {
 	i := slices.IndexFunc(m.cfg.Backends, func(b proxy.BackendConfig) bool { return b.Agent == m.cfg.Name })
 	return m.cfg.Backends[i].Name // validation guarantees that such a backend exists
 }
+
+// checkpoints implements host.
+func (m *member) checkpoints(ctx context.Context) cluster.Checkpoints {
+	if m.agent == nil {
+		return noHost{}.checkpoints(ctx)
+	}
+	return m.agent.Checkpoints(ctx)
+}
+
+func (noHost) checkpoints(context.Context) cluster.Checkpoints {
+	return cluster.Checkpoints{Done: true, Failed: errNoAgent.Error()}
+}

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// shutdownMoveLimit is the longest time for which moving the server may delay the host's shutdown.
+	// shutdownMoveLimit is how long moving the server may delay the host's shutdown without advancing.
 	shutdownMoveLimit = 2 * time.Minute
 	// shutdownQuorumWait is how long to wait for a majority. If all hosts shut down together, the majority
 	// never returns.
@@ -50,9 +50,22 @@ func (m *member) expectShutdown(ctx context.Context) bool {
 // outlive its unit, and get only systemd's final SIGTERM, after the file systems should have been unmounted.
 func (m *member) stopServerAtShutdown(ctx context.Context) {
 	m.log.Info("the host is shutting down: stopping the server")
-	m.notifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (m.cfg.Agent.StopTimeout + afterMoveLimit).Microseconds()))
-	if err := m.agent.StopServer(ctx); err != nil {
+	if err := m.extendingStop(m.cfg.Agent.StopTimeout, func() error { return m.agent.StopServer(ctx) }); err != nil {
 		m.log.Error("the host is shutting down, and the server was not stopped", "err", err)
+	}
+}
+
+// extendingStop calls work, and keeps systemd waiting for it. work must end by itself after limit without progress.
+func (m *member) extendingStop(limit time.Duration, work func() error) error {
+	done := make(chan error)
+	go func() { done <- work() }()
+	for {
+		m.notifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (limit + afterMoveLimit).Microseconds()))
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(limit):
+		}
 	}
 }
 
@@ -66,10 +79,7 @@ func (m *member) moveServerAtShutdown(ctx context.Context) {
 		return
 	}
 	m.log.Info("the host is shutting down: moving the server to the other host")
-	m.notifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (shutdownMoveLimit + afterMoveLimit).Microseconds()))
-	ctx, cancel := context.WithTimeout(ctx, shutdownMoveLimit)
-	defer cancel()
-	if err := m.moveServer(ctx, self); err != nil {
+	if err := m.extendingStop(shutdownMoveLimit, func() error { return m.moveServer(ctx, self) }); err != nil {
 		m.log.Error("the host is shutting down, and the server was not moved", "err", err)
 	}
 }
@@ -105,7 +115,7 @@ func (m *member) hostShutsDown(ctx context.Context) (bool, error) {
 func (m *member) moveServer(ctx context.Context, self string) error {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
-	ordered, began := false, time.Now()
+	ordered, began, advanced := false, time.Now(), time.Now()
 	for lastQuorum := time.Now(); ; {
 		members := m.main.watchdog.Status(ctx)
 		if members.Quorum {
@@ -114,7 +124,12 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 		switch s := m.main.watchdog.State(); {
 		case time.Since(lastQuorum) >= shutdownQuorumWait:
 			return errors.New("there is no majority of the members")
+		case time.Since(advanced) >= shutdownMoveLimit:
+			return fmt.Errorf("the switchover has made no progress for %v", shutdownMoveLimit)
 		case s.Operation != nil:
+			if time.Since(advanced) >= requestTimeout && m.serversAdvance(ctx) {
+				advanced = time.Now()
+			}
 		case !hasPrimary(s, self):
 			if !s.OnDisk(self) || m.keeper == nil || m.keeper.Report().Role != drbd.Primary {
 				return nil
@@ -140,6 +155,13 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 			return fmt.Errorf("wait for the switchover: %w", ctx.Err())
 		}
 	}
+}
+
+func (m *member) serversAdvance(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, moveWait)
+	defer cancel()
+	reports, _ := m.main.watchdog.AllReports(ctx) // Without a leader, no operation advances.
+	return cluster.Reports(reports).Advancing()
 }
 
 // shutdownSwitchover returns the command that moves the primary to another host, or an error if no host can or may
@@ -213,12 +235,15 @@ func (m *member) chooseStandby(ctx context.Context, s *cluster.State, members wa
 }
 
 // sortStandbys puts the best standby first. A host that matches the databases counts most, then the primary's site,
-// then a high priority, and then little lag.
+// then a short replay, then a high priority, and then little lag.
 func sortStandbys(all []cluster.Backend, s *cluster.State, reports cluster.Reports, observed map[string]cluster.Observation) {
 	near := map[string]int{s.PrimarySite(): 1}
+	replay := func(b cluster.Backend) time.Duration {
+		return cmp.Or(reports[b.Agent].Local, new(cluster.Local)).ReplayTime.Truncate(cluster.LongReplay)
+	}
 	slices.SortStableFunc(all, func(a, b cluster.Backend) int {
 		return cmp.Or(cmp.Compare(reports[a.Agent].Local.Mismatches(), reports[b.Agent].Local.Mismatches()),
 			cmp.Compare(near[s.BackendSite(b.Name)], near[s.BackendSite(a.Name)]),
-			cmp.Compare(b.Preference.Priority(), a.Preference.Priority()), cmp.Compare(observed[a.Name].LagBytes, observed[b.Name].LagBytes))
+			cmp.Compare(replay(a), replay(b)), cmp.Compare(b.Preference.Priority(), a.Preference.Priority()), cmp.Compare(observed[a.Name].LagBytes, observed[b.Name].LagBytes))
 	})
 }

@@ -98,7 +98,7 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing,
 		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
 		DrainAddress: s.member.drainForMove,
-		Rehearse:     s.host.rehearse,
+		Rehearse:     s.host.rehearse, Checkpoints: s.host.checkpoints, HoldTimeout: func() time.Duration { return s.running.Load().Hold.Timeout },
 		CheckRestart: s.host.checkRestart, LogicalSlots: s.member.logicalSlots, Describe: s.member.describe, Shared: s.member.sharedDeps(),
 		Stop: func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
 		Logger: s.log,

@@ -89,6 +89,8 @@ type host interface {
 	blockers(ctx context.Context) string
 	// checkRestart describes what a restart would change on the local server.
 	checkRestart(ctx context.Context) (cluster.RestartCheck, error)
+	// checkpoints runs the checkpoints that precede a planned shutdown of the local server.
+	checkpoints(ctx context.Context) cluster.Checkpoints
 	// rehearse starts or polls the rehearsal of a major upgrade of the local server.
 	rehearse(cluster.UpgradeRequest) cluster.Rehearsal
 }

@@ -103,6 +103,11 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 		if d.lastAtSite() && len(d.self().VIP) > 0 {
 			plan.Heading += "\nWarning: no other host at the site " + d.self().Site + " can hold " + strings.Join(d.self().VIP, " and ") + ", so clients need another address unless another site lists it."
 		}
+		if d.server().Role == "primary" {
+			if err := l.addPause(ctx, &plan); err != nil {
+				return plan, err
+			}
+		}
 		for _, change := range changes {
 			plan.Heading += "\nWarning: " + change + "."
 		}
@@ -147,13 +152,28 @@ func (l *leaving) switchAway(ctx context.Context, local *pcp.Client, d departure
 	if d.server().Role != "primary" {
 		return nil
 	}
-	_, err := local.Switchover(ctx, d.successor(), pcp.SwitchoverOptions{LoseSlots: l.LoseSlots}, func(e pcp.Event) error {
-		if e.Kind == "slots_end" || e.Kind == "slot_lost" {
-			l.Printf("Warning: %s.\n", e.Text)
-		}
-		return nil
-	})
+	_, err := local.Switchover(ctx, d.successor(), pcp.SwitchoverOptions{LoseSlots: l.LoseSlots, AcceptPause: l.AcceptPause}, l.showEvent)
 	return err
+}
+
+// showEvent prints the warnings and the progress of a switchover.
+func (l *leaving) showEvent(e pcp.Event) error {
+	switch e.Kind {
+	case "slots_end", "slot_lost", "pause_unknown":
+		l.Printf("Warning: %s.\n", e.Text)
+	case "progress":
+		l.Printf("%s: %s\n", e.Node, e.Text)
+	}
+	return nil
+}
+
+// addPause adds the expected pause of the switchover to the plan, or returns an error if it is too long.
+func (l *leaving) addPause(ctx context.Context, plan *Plan) error {
+	return l.withCluster(ctx, func(local *pcp.Client, d departure) error {
+		pause, err := local.PrepareSwitchover(ctx, d.successor(), l.AcceptPause, l.showEvent)
+		plan.Heading += "\nFor the switchover, " + pause + "."
+		return err
+	})
 }
 
 // moveAddresses gives each virtual IP of this member to the first member that accepts it.

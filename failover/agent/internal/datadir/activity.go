@@ -3,14 +3,15 @@ package datadir
 import (
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 )
 
 // ProcessState is the state of a process according to /proc/PID/stat (see proc(5)).
 type ProcessState struct {
-	letter  byte   // state letter such as R, S, D or T; 0 if unknown
-	cpuTime string // user and system CPU time, in clock ticks
+	letter  byte          // state letter such as R, S, D or T; 0 if unknown
+	cpuTime time.Duration // user and system CPU time
 }
 
 // StateOfProcess returns the state of process pid. The state is unknown unless the working directory of the
@@ -36,7 +37,10 @@ func parseProcessState(stat string) ProcessState {
 	if len(fields) < 13 {
 		return ProcessState{}
 	}
-	return ProcessState{letter: fields[0][0], cpuTime: fields[11] + "+" + fields[12]}
+	const tick = 10 * time.Millisecond // USER_HZ is 100 on all supported architectures
+	user, _ := strconv.Atoi(fields[11])
+	system, _ := strconv.Atoi(fields[12])
+	return ProcessState{letter: fields[0][0], cpuTime: time.Duration(user+system) * tick}
 }
 
 // Unknown reports whether the process is not visible, or does not belong to the server.

@@ -119,12 +119,15 @@ func scanLines(data []byte, atEOF bool) (advance int, token []byte, err error) {
 	return 0, nil, nil
 }
 
-// shell runs agent.start_command or agent.stop_command and waits for it, for at most agent.stop_timeout.
+// shell runs agent.start_command or agent.stop_command and waits for it, until the server has made no progress for
+// agent.stop_timeout.
 func (s *Server) shell(ctx context.Context, command string) error {
-	return RunShell(ctx, command, s.cfg.StateDir, ownEnvironment(), s.cfg.StopTimeout)
+	ctx, cancel := s.WhileAdvancing(ctx, s.cfg.StopTimeout)
+	defer cancel()
+	return RunShell(ctx, command, s.cfg.StateDir, ownEnvironment(), 0)
 }
 
-// RunShell runs a shell command in dir, and kills it after timeout.
+// RunShell runs a shell command in dir, and kills it after timeout unless that is 0.
 func RunShell(ctx context.Context, command, dir string, environment []string, timeout time.Duration) error {
 	shell := run.Command{Args: []string{"/bin/sh", "-c", command}, Dir: dir, Env: environment, Timeout: timeout}
 	if err := shell.Run(ctx); err != nil {

@@ -135,7 +135,12 @@ func (s *Server) Start(ctx context.Context) error {
 // returned channel is closed when pg_ctl exits. It is nil if agent.start_command was used.
 func (s *Server) launch(ctx context.Context) (ended <-chan struct{}, err error) {
 	if s.cfg.StartCommand != "" {
-		return nil, s.shell(ctx, s.cfg.StartCommand)
+		err := s.shell(ctx, s.cfg.StartCommand)
+		if err != nil && ctx.Err() == nil && s.Progress().StartupPID != 0 { // the command has a timeout of its own
+			s.log.Warn("agent.start_command has failed, but the server is starting", "err", err)
+			return nil, nil
+		}
+		return nil, err
 	}
 	host, err := s.Startup()
 	if err != nil {

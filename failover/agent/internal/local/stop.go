@@ -30,8 +30,8 @@ func (s *Server) ExpectShutdown() { s.hostStops.Store(true) }
 // ExpectsShutdown reports whether ExpectShutdown has been called.
 func (s *Server) ExpectsShutdown() bool { return s.hostStops.Load() }
 
-// StopFast requests a fast shutdown and waits up to the given time for all server processes to exit. It never
-// escalates.
+// StopFast requests a fast shutdown and waits for all server processes to exit. It fails if the shutdown makes no
+// progress for the given time, and never escalates.
 func (s *Server) StopFast(ctx context.Context, within time.Duration) error {
 	dir := s.DataDir()
 	return s.shutDown(ctx, within, func() (bool, error) {
@@ -40,14 +40,15 @@ func (s *Server) StopFast(ctx context.Context, within time.Duration) error {
 	})
 }
 
-// shutDown requests a fast shutdown and waits up to the given time until done returns true.
+// shutDown requests a fast shutdown and waits until done returns true, or it has made no progress for the given time.
 func (s *Server) shutDown(ctx context.Context, within time.Duration, done func() (bool, error)) error {
 	dir := s.DataDir()
 	pid, err := datadir.Postmaster(dir)
 	if err != nil {
 		return fmt.Errorf("stop server: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, within)
+	outer := ctx
+	ctx, cancel := s.WhileAdvancing(ctx, within)
 	requestDone := make(chan error, 1)
 	go func() { requestDone <- s.requestStop(ctx, pid) }()
 	requestReturned := false
@@ -61,12 +62,13 @@ func (s *Server) shutDown(ctx context.Context, within time.Duration, done func()
 		}
 		return done()
 	})
+	late := ctx.Err() != nil && !errors.Is(outer.Err(), context.Canceled)
 	if cancel(); !requestReturned {
 		// Wait for the goroutine that requested the shutdown. It returns soon, because canceling ctx kills a
 		// running stop command.
 		<-requestDone
 	}
-	if errors.Is(err, context.DeadlineExceeded) {
+	if err != nil && late {
 		err = fmt.Errorf("the server has not stopped within %v: %s", within, datadir.ProcessesIn(dir))
 	}
 	if err != nil {
@@ -94,10 +96,11 @@ func (s *Server) requestStop(ctx context.Context, pid int) error {
 		if s.cfg.OnDRBD || s.hostStops.Load() {
 			defer time.AfterFunc(stopCommandWait, func() { _ = datadir.Signal(pid, syscall.SIGINT) }).Stop()
 		}
-		if err := s.shell(ctx, s.cfg.StopCommand); err != nil && !s.hostStops.Load() {
+		// A command such as pg_ctl has a timeout of its own. systemctl needs D-Bus, which may have stopped already.
+		if err := s.shell(ctx, s.cfg.StopCommand); err != nil && !s.hostStops.Load() && !datadir.Stopping(s.DataDir()) {
 			return err
-		} else if err != nil && ctx.Err() == nil { // systemctl needs D-Bus, which may have stopped already
-			s.log.Warn("agent.stop_command failed while the host is shutting down", "err", err)
+		} else if err != nil && ctx.Err() == nil {
+			s.log.Warn("agent.stop_command failed while the host or the server is shutting down", "err", err)
 		}
 		if now, err := datadir.Postmaster(s.DataDir()); now != pid || err != nil || datadir.Stopping(s.DataDir()) {
 			return err
@@ -111,7 +114,7 @@ func (s *Server) requestStop(ctx context.Context, pid int) error {
 const walSenderTimeout = time.Second
 
 // StopClean shuts the server down and returns once its WAL is complete. The postmaster may keep running until
-// the archiver has finished. After walSenderTimeout, StopClean disconnects the receivers that have not
+// the archiver has finished. After walSenderTimeout without progress, StopClean disconnects the receivers that have not
 // received the remaining WAL, such as a slow consumer or a frozen standby. It never disconnects the target
 // of the switchover, which uses the given slot.
 func (s *Server) StopClean(ctx context.Context, slot string) error {
@@ -138,7 +141,7 @@ func (s *Server) StopClean(ctx context.Context, slot string) error {
 			return true, nil
 		case pid == 0:
 			return false, fmt.Errorf("the server exited without a clean shutdown; pg_control shows the state %s", c.State)
-		case time.Since(began) >= walSenderTimeout:
+		case time.Since(began) >= walSenderTimeout && s.Progress().Idle() >= walSenderTimeout:
 			return false, s.EndSenders(spared)
 		}
 		return false, nil
@@ -177,7 +180,12 @@ func (s *Server) EndLingering(ctx context.Context, wait time.Duration) error {
 const FastShutdownTimeout = 2 * time.Second
 
 // StopHard stops the server by any means. It tries a fast shutdown, then an immediate shutdown, then SIGKILL.
-func (s *Server) StopHard(ctx context.Context) error {
+func (s *Server) StopHard(ctx context.Context) error { return s.stop(ctx, true) }
+
+// StopInOrder is like StopHard, but does not interrupt a fast shutdown that advances.
+func (s *Server) StopInOrder(ctx context.Context) error { return s.stop(ctx, false) }
+
+func (s *Server) stop(ctx context.Context, urgent bool) error {
 	dir := s.DataDir()
 	if left, err := pgproc.In(dir); len(left) == 0 {
 		return err
@@ -187,7 +195,12 @@ func (s *Server) StopHard(ctx context.Context) error {
 		// A stop command may need more time than a signal.
 		within = s.cfg.StopTimeout
 	}
-	err := s.StopFast(ctx, within)
+	fast, cancelFast := ctx, func() {}
+	if urgent {
+		fast, cancelFast = context.WithTimeout(ctx, within)
+	}
+	defer cancelFast()
+	err := s.StopFast(fast, within)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}

@@ -265,7 +265,7 @@ func (k *Keeper) confirmGuarantee(ctx context.Context, seen *cluster.State) erro
 // of a primary.
 func (k *Keeper) ReadSenders(ctx context.Context, v *plan.GuaranteeView) (flushed cluster.LSN, err error) {
 	results, err := k.deps.Conn.Run(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
-		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid,
+		SELECT application_name, slot_name, state = 'streaming' AND flush_lsn IS NOT NULL, sync_priority, flush_lsn, replay_lsn, pid,
 			sync_state IN ('sync', 'quorum'), coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
 	if err != nil {

@@ -1,0 +1,115 @@
+package datadir
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/pgproc"
+)
+
+// MeterInterval is the time between two readings of a Meter.
+const MeterInterval = 500 * time.Millisecond
+
+// Reading is the progress of the two processes that do the work of checkpoints, shutdowns, starts and replay. The
+// archiver and the WAL senders are left out, because waiting for them is no progress.
+type Reading struct {
+	Checkpointer, Startup time.Time // when each process last advanced
+	Bytes                 uint64    // read and written by both processes; it only grows
+	StartupPID            int       // 0 if there is no startup process
+	Segment               string    // WAL segment that the startup process is replaying, if its title shows that
+}
+
+// Idle returns the time since either process last advanced.
+func (r Reading) Idle() time.Duration { return min(time.Since(r.Checkpointer), time.Since(r.Startup)) }
+
+// Meter follows a server's work in /proc, because a server that starts or stops answers no query. It is safe for
+// concurrent use.
+type Meter struct {
+	mu      sync.Mutex
+	at      time.Time
+	last    map[int]counters
+	reading Reading
+}
+
+// workerTitle matches the command lines of the checkpointer, the startup process and a server in single-user mode. The
+// title of a session begins with a role and a database, which can have any name.
+var workerTitle = regexp.MustCompile(`^postgres: (?:.*: )?(checkpointer|startup)(?: +(?:recovering (\w{24})|waiting for [\w.]+|performing [a-z -]+))?(?: +waiting)?$|\x00--single\x00`)
+
+// Read observes the server in dir, and returns its progress.
+func (m *Meter) Read(dir string) Reading {
+	m.mu.Lock()
+	recent, last := time.Since(m.at) < MeterInterval/2, m.reading
+	m.mu.Unlock()
+	if recent {
+		return last
+	}
+	pids, _ := pgproc.In(dir) // Processes that cannot be listed show no progress.
+	now, seen := time.Now(), make(map[int]counters)
+	for _, pid := range pids {
+		if title := workerTitle.FindStringSubmatch(strings.TrimRight(procFile(pid, "cmdline"), "\x00 ")); title != nil {
+			seen[pid] = readCounters(pid, title)
+		}
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	r := &m.reading
+	if now.Sub(m.at) < MeterInterval/2 { // another goroutine has just taken a reading
+		return *r
+	}
+	r.StartupPID, r.Segment = 0, ""
+	for pid, c := range seen {
+		advanced := &r.Checkpointer
+		if !c.checkpointer {
+			advanced, r.StartupPID, r.Segment = &r.Startup, pid, c.segment
+		}
+		if c.advancedSince(m.last[pid], now.Sub(m.at)) {
+			*advanced = now
+		}
+		r.Bytes += c.bytes - min(c.bytes, m.last[pid].bytes)
+	}
+	m.at, m.last = now, seen
+	return *r
+}
+
+// counters describes the activity of one process.
+type counters struct {
+	checkpointer bool
+	segment      string
+	// syncing is true if the process waits for the disk, or writes a shutdown checkpoint. It then wakes up only to continue.
+	syncing        bool
+	bytes, wakeups uint64
+	cpu            time.Duration
+}
+
+// advancedSince reports whether the process has done more than poll, as the checkpointer does while it waits for the WAL senders.
+func (c counters) advancedSince(before counters, passed time.Duration) bool {
+	const page = 8192
+	return c.bytes >= before.bytes+page || c.syncing && c.wakeups > before.wakeups || c.cpu-before.cpu >= passed/5
+}
+
+// readCounters reads the counters of a process, given the submatches of workerTitle.
+func readCounters(pid int, title []string) counters {
+	state, text := parseProcessState(procFile(pid, "stat")), "\n"+procFile(pid, "io")+procFile(pid, "status")
+	number := func(key string) uint64 {
+		_, rest, _ := strings.Cut(text, "\n"+key+":")
+		value, _, _ := strings.Cut(rest, "\n")
+		n, _ := strconv.ParseUint(strings.TrimSpace(value), 10, 64) // 0 if the kernel lacks the counter
+		return n
+	}
+	return counters{
+		checkpointer: title[1] == "checkpointer", segment: title[2], syncing: state.letter == 'D' || strings.Contains(title[0], " performing "),
+		bytes: number("rchar") + number("wchar"), wakeups: number("voluntary_ctxt_switches"), cpu: state.cpuTime,
+	}
+}
+
+// procFile returns a file of the process's main thread, whose counters exclude children such as restore_command. It
+// returns "" if the process has exited.
+func procFile(pid int, name string) string {
+	content, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/%s", pid, name))
+	return string(content)
+}

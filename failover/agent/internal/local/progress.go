@@ -1,0 +1,33 @@
+package local
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+)
+
+// Progress observes the work of the server's checkpointer and startup process.
+func (s *Server) Progress() datadir.Reading { return s.meter.Read(s.DataDir()) }
+
+// WhileAdvancing returns a context that ends when the server's work has not advanced for limit. context.Cause then
+// says so. The caller must call the function that is returned.
+func (s *Server) WhileAdvancing(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	began, dir, done := time.Now(), s.DataDir(), make(chan struct{})
+	go func() {
+		defer close(done)
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(datadir.MeterInterval):
+			}
+			if min(time.Since(began), s.meter.Read(dir).Idle()) >= limit {
+				cancel(fmt.Errorf("the server has made no progress for %v", limit))
+			}
+		}
+	}()
+	return ctx, func() { cancel(nil); <-done }
+}

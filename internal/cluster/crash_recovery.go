@@ -1,0 +1,55 @@
+package cluster
+
+import "slices"
+
+// agent returns the report of the agent of b, or nil if there is none. b may be nil.
+func (all Reports) agent(b *Backend) *Local {
+	if b == nil {
+		return nil
+	}
+	if l := all[b.Agent].Local; l != nil && l.Backend == b.Name {
+		return l
+	}
+	return nil
+}
+
+// RecoveringPrimary returns the report on the last primary if it is in crash recovery outside an operation, and otherwise nil.
+func (all Reports) RecoveringPrimary(s *State) *Local {
+	l := all.agent(s.Backend(s.LastPrimary()))
+	if l == nil || l.Server != ServerStarting || l.Work.Kind != WorkCrashRecovery || s.Operation != nil {
+		return nil
+	}
+	return l
+}
+
+// MayInterruptRecovery reports whether a standby may replace a primary that is in crash recovery. The other host of a
+// DRBD disk would have to repeat that recovery.
+func (s *State) MayInterruptRecovery() bool {
+	return s.Format >= Release130 && !s.OnDisk(s.LastPrimary())
+}
+
+// RunningStandby returns the report on a standby that a failover could use, or nil if the named backend is none.
+func (all Reports) RunningStandby(s *State, name string) *Local {
+	b := s.Backend(name)
+	if l := all.agent(b); l != nil && l.Server == ServerStandby && !l.Marker && !l.Replaying && !b.Rebuild &&
+		b.Status != StatusDetached && b.Status != StatusRecovering && l.SystemID == s.SystemID && s.Continues(l.Timeline, l.End, l.History) {
+		return l
+	}
+	return nil
+}
+
+// HaveAllCommits reports whether synchronous replication proves that one of the running standbys has every acknowledged
+// commit. The failover itself checks their WAL (S5).
+func (all Reports) HaveAllCommits(s *State) bool {
+	weakens := func(p Problem) bool {
+		return p.Backend == s.LastPrimary() && slices.Contains([]ProblemKind{ProblemGuaranteeVoid, ProblemDurability, ProblemImpostor, ProblemSyncChanged}, p.Kind)
+	}
+	missing := slices.DeleteFunc(slices.Clone(s.Sync.Standbys), func(name string) bool { return all.RunningStandby(s, name) != nil })
+	return s.Sync.Method != SyncNone && len(missing) < min(s.Sync.Num, len(s.Sync.Standbys)) &&
+		s.Guarantee.AtStake(s.LastPrimary()) == "" && !slices.ContainsFunc(s.Problems, weakens)
+}
+
+// SlotsLostBy returns the primary's logical slots that the promotion of the named standby would lose.
+func (all Reports) SlotsLostBy(s *State, standby string) []SlotCopies {
+	return LostBy(all.SlotCopies(s, all.PrimarySlots(s)), standby)
+}

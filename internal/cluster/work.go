@@ -1,0 +1,76 @@
+package cluster
+
+import (
+	"fmt"
+	"time"
+)
+
+// WorkKind names work whose duration grows with the database or its load.
+type WorkKind string
+
+// The kinds of work.
+const (
+	WorkCheckpoint    WorkKind = "checkpoint"
+	WorkShutdown      WorkKind = "shutdown"
+	WorkStart         WorkKind = "start"
+	WorkCrashRecovery WorkKind = "crash recovery" // only of a server that starts as a primary
+	WorkReplay        WorkKind = "replay"
+	WorkPromotion     WorkKind = "promotion"
+	WorkRewind        WorkKind = "rewind"
+	WorkCopy          WorkKind = "copy"
+)
+
+// LongReplay is the Local.ReplayTime from which a standby no longer counts as ready to accept writes.
+const LongReplay = 3 * time.Second
+
+// Work describes what a server is busy with. Its durations are measured at the time of the report.
+type Work struct {
+	Kind WorkKind      `json:"kind,omitempty"` // empty if the server has no such work
+	For  time.Duration `json:"for,omitempty"`
+	// Idle is the time since this or the previous work began or last advanced. It is 0 for an agent of an earlier release.
+	Idle     time.Duration `json:"idle,omitempty"`
+	Bytes    uint64        `json:"bytes,omitempty"`    // read and written so far
+	Fraction float64       `json:"fraction,omitempty"` // share of the WAL that a crash recovery has replayed
+}
+
+// Stalled reports whether the work has stood still for so long that an operator should know. pg_rewind and
+// pg_basebackup get longer, because they print nothing while they wait for a checkpoint or sync their files.
+func (w Work) Stalled() bool {
+	if w.Kind == WorkRewind || w.Kind == WorkCopy {
+		return w.Idle >= 5*time.Minute
+	}
+	return w.Kind != "" && w.Idle >= 30*time.Second
+}
+
+// DescribeWork returns the progress of the server's own work, such as "shutdown, 120 MB so far". It returns "" if there is
+// none, if Task describes it, or if l is nil.
+func (l *Local) DescribeWork() string {
+	switch {
+	case l == nil || l.Work.Kind == "" || l.Work.Kind == WorkRewind || l.Work.Kind == WorkCopy:
+		return ""
+	case l.ReplayTime >= time.Second && (l.Work.Kind == WorkReplay || l.Work.Kind == WorkPromotion):
+		return fmt.Sprintf("%s, about %v left", l.Work.Kind, l.ReplayTime.Round(time.Second))
+	case l.Work.Fraction > 0:
+		return fmt.Sprintf("%s, %.0f%%", l.Work.Kind, 100*l.Work.Fraction)
+	}
+	return fmt.Sprintf("%s, %.1f MB so far", l.Work.Kind, float64(l.Work.Bytes)/(1<<20))
+}
+
+// Advancing reports whether a server has work that is coming to an end, so that a wait for the cluster should continue.
+// The replay of a streaming standby may never end, and no operation waits for a copy, so neither counts.
+func (all Reports) Advancing() bool {
+	for _, r := range all {
+		if l := r.Local; l != nil && l.Work.Kind != "" && l.Work.Kind != WorkCopy && !l.Work.Stalled() && (l.Work.Kind != WorkReplay || l.Streamed == 0) {
+			return true
+		}
+	}
+	return false
+}
+
+// Checkpoints is the progress of the checkpoints that precede a planned shutdown.
+type Checkpoints struct {
+	Done bool `json:"done,omitempty"`
+	// Last is the duration of the last checkpoint, and thus the expected duration of the shutdown.
+	Last   time.Duration `json:"last,omitempty"`
+	Failed string        `json:"failed,omitempty"`
+}
