@@ -363,18 +363,18 @@ failover:
   # standby. It outlasts `tolerance` in any case. Right after pgproxy starts, `start_wait` is added
   # to it. Range: 1s to 24h.
   fence_after: 10s
-  # How long pgproxy waits for a primary that was shut down cleanly before it fails over. Range: 0
-  # to 24h.
+  # How long pgproxy waits for a primary that was shut down cleanly before it fails over. A primary in
+  # crash recovery gets as long, but at least 5s. Range: 0 to 24h.
   restart_wait: 5s
   # How long pgproxy waits for the last primary when the whole cluster starts, or when all
   # standbys are far behind. In a new cluster, it is also the time that a starting server gets
   # before pgproxy chooses the first primary without it. Range: 0 to 24h.
   start_wait: 1m
-  # The timeout of a promotion. After it, pgproxy tries another standby that has as much WAL, and
-  # the first standby must be rebuilt. Range: 1s to 24h.
+  # How long a promotion may make no progress. pgproxy then tries another standby that has as much
+  # WAL, and the first standby must be rebuilt. Range: 1s to 24h.
   promote_wait: 30s
-  # In a switchover, the time that the old primary has to stop and the new primary has to receive
-  # the remaining WAL. After it, the switchover is abandoned. Range: 1s to 1h.
+  # In a switchover, how long the old primary's shutdown and the transfer of the remaining WAL may
+  # make no progress. The switchover is then abandoned. Range: 1s to 1h.
   stop_wait: 10s
   # How long the primary's disk can be full, read-only or hung before pgproxy fails over. It also
   # applies to a primary that refuses every login with a system error, and to a stall of a member's
@@ -545,7 +545,7 @@ unrouted: allow
   # The timeout of one inspection of the server, including a small test write to its disk. Range:
   # 100ms to 1m.
   #timeout: 1s
-  # The timeout of a fast shutdown. After it, the shutdown counts as failed, or the agent forces
+  # How long a fast shutdown may make no progress. It then counts as failed, or the agent forces
   # the server to stop if the situation allows that. Range: 1s to 1h.
   #stop_timeout: 30s
   # The DRBD disk that contains `data_directory`: the DRBD resource, its mount point, its file

@@ -181,6 +181,11 @@ func (s *script) operator(t *testing.T, d *datadriven.TestData) string {
 		switch w[0] {
 		case "promote":
 			c.Kind, c.Operation, c.Backend, c.Target = cluster.KindBegin, cluster.Switchover, s.state.Primary, w[1]
+			if c.Override = slices.Contains(w, "prepared"); slices.Contains(w, "at-shutdown") {
+				c.Cause = &cause.Cause{Code: cause.HostShutdown}
+			} else if slices.Contains(w, "recovering") {
+				c.Operation = cluster.Failover
+			}
 		case "upgrade":
 			c.Kind, c.Operation, c.Backend, c.Target = cluster.KindBegin, cluster.MajorUpgrade, s.state.Primary, w[1]
 			c.Upgrade = &cluster.Upgrade{Version: 18, MaxPause: time.Minute}

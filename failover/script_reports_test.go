@@ -419,6 +419,14 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Delayed = true
 		case "remote-apply":
 			l.RemoteApply = true
+		case "advanced": // the server's work last advanced this many seconds ago
+			l.Work.Idle = seconds(t, value) + 1
+		case "recovers":
+			l.Work.Kind, l.Work.For = cluster.WorkCrashRecovery, seconds(t, value)
+		case "replay":
+			l.Work.Kind, l.ReplayTime = cluster.WorkReplay, seconds(t, value)
+		case "weak":
+			l.Problems = []cluster.LocalProblem{{Kind: cluster.ProblemDurability.String(), Detail: "a role has synchronous_commit = off"}}
 		case "fenced":
 			l.Fenced = true
 		case "marker":

@@ -356,7 +356,7 @@ func (run *upgradeRun) rehearse(ctx context.Context, plan UpgradePlan) (UpgradeP
 	plan.CopyBytes, plan.LinkStandby = primary.Bytes, run.options.LinkStandby
 	plan.Notes = append([]string{
 		"Until a standby is rebuilt, new commits have only one copy, there is no failover, and the primary serves all reads.",
-		fmt.Sprintf("A failure or a pause of more than %v returns to PostgreSQL %d with every commit.", limit, plan.From),
+		fmt.Sprintf("A failure or a conversion of more than %v returns to PostgreSQL %d with every commit.", limit, plan.From),
 		fmt.Sprintf("That rollback may promote %s, and may empty unlogged tables.", plan.Standbys[0]),
 	}, slices.Concat(plan.linkNotes(), primary.Notes)...)
 	if run.shared != nil {

@@ -48,6 +48,7 @@ type world struct {
 type host struct {
 	replicationAddress func(backend string) string // set it before run
 	beforeServing      func(context.Context)       // set it before run
+	xminWait           time.Duration               // set it before run
 	stallTimeout       time.Duration               // set it before run
 
 	w            *world
@@ -176,7 +177,7 @@ func (h *host) run() {
 	if err != nil {
 		h.w.t.Fatal(err)
 	}
-	a.stallTimeout = h.stallTimeout
+	a.stallTimeout, a.slots.xminWait = h.stallTimeout, h.xminWait
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- a.Run(ctx) }()

@@ -111,6 +111,15 @@ var provoke = map[string]func(*situation){
 		s.state.Timeline, s.state.Logical = 1, &cluster.Logical{Slots: []cluster.LogicalSlot{{Name: "cdc", Protected: true}}}
 		s.h1.Local.Logical = &cluster.LogicalReport{Timeline: 1, Slots: []cluster.SlotState{{Name: "cdc", Database: mark, Plugin: mark, Consumer: mark}}}
 	},
+	"crash_recovery": func(s *situation) {
+		s.h1.Local.Server, s.h1.Local.Work.Kind = cluster.ServerStarting, cluster.WorkCrashRecovery
+	},
+	"replay_slow": func(s *situation) {
+		s.deps.Managed, s.state.Timeline = true, 1
+		s.h2.Local.Server, s.h2.Local.SystemID, s.h2.Local.Timeline, s.h2.Local.ReplayTime = cluster.ServerStandby, s.state.SystemID, 1, time.Hour
+	},
+	"work_stalled": func(s *situation) { s.h2.Local.Work = cluster.Work{Kind: cluster.WorkShutdown, Idle: time.Hour} },
+	"vacuum_held":  func(s *situation) { s.h1.Local.VacuumHeld = []cluster.VacuumHold{{Backend: "h2", Failed: mark}} },
 	"wal_given_up": func(s *situation) { s.h1.Local.WALGivenUp = []string{"h2"} },
 	"space_held":   func(s *situation) { s.h2.Local.SpaceUsers = []string{mark} },
 	"collation_changed": func(s *situation) {

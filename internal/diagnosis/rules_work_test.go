@@ -1,0 +1,50 @@
+package diagnosis
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+func TestWorkRules(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		change func(s *cluster.State, h1, h2, h3 *cluster.Local)
+		want   string // "" for no finding
+	}{
+		{"one standby is ready", func(_ *cluster.State, _, h2, _ *cluster.Local) { h2.ReplayTime = time.Hour }, ""},
+		{"none is ready", func(_ *cluster.State, _, h2, h3 *cluster.Local) {
+			h2.ReplayTime, h3.ReplayTime = time.Hour, time.Minute
+		}, "h3 needs about 1m0s"},
+		{"the ready one has priority 0", func(s *cluster.State, _, h2, _ *cluster.Local) {
+			h2.ReplayTime, s.Backends[2].Preference.Rank = time.Minute, -1
+		}, "h2 needs about 1m0s"},
+		{"a long switchover advances", func(s *cluster.State, h1, _, _ *cluster.Local) {
+			s.Operation, h1.Work = &cluster.Operation{Kind: cluster.Switchover}, cluster.Work{Kind: cluster.WorkCheckpoint, Idle: time.Second}
+		}, ""},
+		{"a checkpoint stalls", func(_ *cluster.State, h1, _, _ *cluster.Local) {
+			h1.Work = cluster.Work{Kind: cluster.WorkCheckpoint, Idle: time.Minute}
+		}, "the checkpoint has stopped making progress"},
+		{"a working standby has an xmin", func(_ *cluster.State, h1, _, _ *cluster.Local) { h1.VacuumHeld = []cluster.VacuumHold{{Backend: "h2"}} }, ""},
+		{"an absent one has", func(s *cluster.State, h1, _, _ *cluster.Local) {
+			s.Backends[1].Status, h1.VacuumHeld = cluster.StatusDown, []cluster.VacuumHold{{Backend: "h2"}}
+		}, "the server is down; its slot holds back vacuum"},
+	} {
+		s := Snapshot{Now: testStart, Managed: true, PauseLimit: 30 * time.Second, Reports: cluster.Reports{}, State: &cluster.State{Primary: "h1", Timeline: 1}}
+		for _, name := range []string{"h1", "h2", "h3"} {
+			s.State.Backends = append(s.State.Backends, cluster.Backend{Name: name, Agent: name, Status: cluster.StatusUp, Role: cluster.RoleStandby})
+			s.Reports[name] = cluster.Reported{Report: cluster.Report{Local: &cluster.Local{Backend: name, Server: cluster.ServerStandby, Timeline: 1}}}
+		}
+		s.State.Backends[0].Role, s.Reports["h1"].Local.Server = cluster.RolePrimary, cluster.ServerPrimary
+		tt.change(s.State, s.Reports["h1"].Local, s.Reports["h2"].Local, s.Reports["h3"].Local)
+		got := ""
+		for _, f := range Find(s) {
+			got += f.Text
+		}
+		if (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
+			t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
+		}
+	}
+}
