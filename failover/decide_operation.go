@@ -83,7 +83,7 @@ func finishDetachPhase(p *pass) {
 		b := &p.state.Backends[i]
 		l := p.agentReport(b)
 		switch {
-		case late, catchUp != nil:
+		case late && !p.detachesSlowly(l), catchUp != nil:
 		case l == nil && p.awaitsAgentReport(b):
 			p.wait("failover: the agent of %s does not report", b.Name)
 			return
@@ -254,7 +254,7 @@ func abandonFailedCandidate(p *pass) {
 	case p.views[b.Name].down:
 		why = "it is lost"
 	case p.withoutProgress(b.Name, p.timeInPhase()) >= p.in.PromoteWait:
-		why, slow = fmt.Sprintf("its promotion has made no progress for %v", p.in.PromoteWait), l != nil || p.in.Now.Sub(p.lastReport(b.Agent)) < p.in.StartWait
+		why, slow = fmt.Sprintf("not promoted within %v", p.in.PromoteWait), l != nil || p.in.Now.Sub(p.lastReport(b.Agent)) < p.in.StartWait
 	default:
 		return
 	}

@@ -36,6 +36,12 @@ func (p *pass) stopOverdue(o *cluster.Operation) bool {
 	return min(p.withoutProgress(o.Old, p.timeInPhase()), p.in.Now.Sub(p.in.Known.Received)) >= p.in.StopWait
 }
 
+// detachesSlowly reports whether a standby is replaying, and may need longer than detachWait. PostgreSQL stops the WAL
+// receiver only between two records. l may be nil.
+func (p *pass) detachesSlowly(l *cluster.Local) bool {
+	return l != nil && l.Work.Kind == cluster.WorkReplay && l.Work.Idle < detachWait && p.timeInPhase() < p.in.PromoteWait
+}
+
 // soonerStandby returns the standby that would accept writes clearly sooner than best if it had as much WAL, or nil if there
 // is none. That never outweighs a matching host, a copy of a logical slot, or the old primary's site.
 func soonerStandby(best candidate, others []candidate) *candidate {

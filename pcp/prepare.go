@@ -1,6 +1,7 @@
 package pcp
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -74,21 +75,21 @@ func (w *workReporter) report(ctx context.Context, state *cluster.State) error {
 	return nil
 }
 
-// pause is the expected pause of a planned change, with its largest part. It is zero if the pause is unknown.
-type pause struct {
+// expectedPause is the pause of a planned change, with its largest part. It is zero if the pause is unknown.
+type expectedPause struct {
 	length time.Duration
 	cause  string
 }
 
 // include accounts for work that takes d, and runs at the same time as the other work.
-func (p *pause) include(d time.Duration, what string) {
+func (p *expectedPause) include(d time.Duration, what string) {
 	if length := (d + handOverTime).Round(time.Second); length > p.length {
 		p.length, p.cause = length, fmt.Sprintf("%s takes about %v", what, d.Round(time.Second))
 	}
 }
 
 // String returns the sentence for a plan.
-func (p pause) String() string {
+func (p expectedPause) String() string {
 	if p.length < cluster.LongReplay {
 		return fmt.Sprintf("the expected pause of writes is %v", p.length)
 	}
@@ -113,14 +114,14 @@ func (s *Server) newPreparation(r *request, target string, accept bool, send fun
 }
 
 // run lets the target catch up, and the primary write its changed pages. It returns an error if the pause would be too long.
-func (p *preparation) run(ctx context.Context) (expected pause, err error) {
+func (p *preparation) run(ctx context.Context) (expected expectedPause, err error) {
 	state := p.deps.Cluster.State()
 	primary, target := state.UpPrimary(), state.Backend(p.target)
 	switch {
 	case p.deps.Checkpoints == nil || primary == nil:
-		return pause{}, nil
+		return expectedPause{}, nil
 	case state.Format < cluster.Release130:
-		return pause{}, p.say("", "pause_unknown", "the pause of writes cannot be estimated until all members run release 1.3.0")
+		return expectedPause{}, p.say("", "pause_unknown", "the pause of writes cannot be estimated until all members run release 1.3.0")
 	case target != nil && state.Shares(primary.Name, target.Name):
 		target = nil
 	case target != nil:
@@ -131,16 +132,20 @@ func (p *preparation) run(ctx context.Context) (expected pause, err error) {
 		c, err = p.awaitCheckpoints(ctx, primary)
 	}
 	if err != nil || !c.Done {
-		return pause{}, err
+		return expectedPause{}, err
 	}
 	expected.include(c.Last, "a checkpoint on "+primary.Name)
 	if target != nil && p.promote {
-		reports, err := p.deps.awaitReports(ctx)
-		if err != nil {
-			return pause{}, err
-		}
-		if l := agentReport(reports, target.Agent, target.Name); l != nil {
+		err := p.follow(ctx, primary, func(reports cluster.Reports) (bool, error) {
+			l := cmp.Or(agentReport(reports, target.Agent, target.Name), new(cluster.Local))
+			if l.ReplayJustSlowed() {
+				return false, nil
+			}
 			expected.include(l.ReplayTime, "the replay of the WAL on "+target.Name)
+			return true, nil
+		})
+		if err != nil {
+			return expectedPause{}, err
 		}
 	}
 	if expected.length += p.afterward; expected.length > p.limit && !p.accept {
@@ -171,7 +176,7 @@ func (p *preparation) follow(ctx context.Context, primary *cluster.Backend, chec
 
 // awaitTarget waits while the target's replay comes closer to the primary. It adds the time for the WAL that the target
 // has yet to receive to expected.
-func (p *preparation) awaitTarget(ctx context.Context, primary, target *cluster.Backend, expected *pause) error {
+func (p *preparation) awaitTarget(ctx context.Context, primary, target *cluster.Backend, expected *expectedPause) error {
 	// written and received are the positions of the two servers at the time since, when their distance was least.
 	var written, received cluster.LSN
 	least, since := cluster.LSN(math.MaxUint64), time.Now()
@@ -219,7 +224,7 @@ func (p *preparation) awaitCheckpoints(ctx context.Context, primary *cluster.Bac
 }
 
 // prepareSwitchover does the slow work of the switchover o.
-func (s *Server) prepareSwitchover(ctx context.Context, r *request, o nodeRequest) (pause, error) {
+func (s *Server) prepareSwitchover(ctx context.Context, r *request, o nodeRequest) (expectedPause, error) {
 	expected, err := s.newPreparation(r, o.Node, o.AcceptPause, r.sendEvent).run(ctx)
 	if err != nil {
 		return expected, fmt.Errorf("%w; nothing was changed", err)

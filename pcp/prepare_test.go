@@ -39,7 +39,7 @@ func TestExpectedPause(t *testing.T) {
 			t.Parallel()
 			f := newFixture(t)
 			f.local("h1", cluster.Local{Server: cluster.ServerPrimary, End: 100})
-			f.local("h2", cluster.Local{Server: cluster.ServerStandby, End: 100, Replayed: 100 - cluster.LSN(tt.replay), ReplayTime: tt.replay * time.Second})
+			f.local("h2", cluster.Local{Server: cluster.ServerStandby, End: 100, Replayed: 100 - cluster.LSN(tt.replay), ReplayTime: tt.replay * time.Second, SlowReplayFor: time.Minute})
 			f.deps.HoldTimeout = func() time.Duration { return tt.hold * time.Second }
 			f.deps.Checkpoints = func(context.Context) cluster.Checkpoints {
 				return cluster.Checkpoints{Done: true, Last: tt.checkpoint * time.Second}

@@ -149,7 +149,7 @@ func (run *restartRun) say(node, kind, text string) error {
 func (run *restartRun) send(e Event) error { return run.r.out.item(restartItem{Event: &e}) }
 
 // preparePause does the slow work of the step that stops the primary.
-func (run *restartRun) preparePause(ctx context.Context, step RestartStep) (pause, error) {
+func (run *restartRun) preparePause(ctx context.Context, step RestartStep) (expectedPause, error) {
 	return run.s.newPreparation(run.r, step.To, run.options.AcceptPause, run.send).run(ctx)
 }
 

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 	"time"
@@ -24,6 +25,7 @@ type expectedWork struct {
 	kind       cluster.WorkKind
 	asPrimary  bool
 	replayTime time.Duration
+	slowSince  time.Time     // since when replayTime has been at least cluster.LongReplay, or zero
 	task       *taskProgress // set for a rewind or a copy
 }
 
@@ -48,6 +50,9 @@ func (w *workWatch) report(l *cluster.Local) {
 		l.Work.For = time.Since(m.began)
 	}
 	l.Work.Idle, l.ReplayTime = max(time.Since(m.advanced), 1), e.replayTime
+	if !e.slowSince.IsZero() {
+		l.SlowReplayFor = time.Since(e.slowSince)
+	}
 }
 
 // run measures the work until ctx ends.
@@ -136,6 +141,9 @@ func (l *loop) estimateReplay(s *inspection) {
 func (l *loop) expectWork() {
 	s, o := &l.last, l.view.State.Operation
 	e := &expectedWork{asPrimary: !s.StandbySignal, replayTime: l.replayTime}
+	if l.replayTime >= cluster.LongReplay {
+		e.slowSince = cmp.Or(l.a.work.expected.Load().slowSince, time.Now())
+	}
 	runs := func(a Action) bool { return l.task != nil && l.task.step.Action == a }
 	switch {
 	case runs(ActionRewind):

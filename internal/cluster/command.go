@@ -279,7 +279,8 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil, c.Kind == KindBegin && c.Override, c.CatchUp != nil && (c.CatchUp.Sooner || c.CatchUp.Named):
+	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil, c.Kind == KindBegin && c.Override,
+		c.Cause.Is(cause.CrashRecovery), c.CatchUp != nil && (c.CatchUp.Sooner || c.CatchUp.Named):
 		return Release130
 	case c.Sites != nil, c.Chosen != nil && c.Chosen.Rule.OtherSite, c.CatchUp != nil && c.CatchUp.Near:
 		return Release120

@@ -25,12 +25,18 @@ var frozenLevels = []int{Release110, Release120}
 // you have made sure that no member writes the field or value while State.Format is a released level:
 // Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
 var unreleased = []string{
+	"cause.Code = crash_recovery",
+	"cause.Code = fetching_as_target",
+	"cause.Code = fetching_for_replay",
+	"cluster.CatchUp named,omitempty bool",
+	"cluster.CatchUp sooner,omitempty bool",
 	"cluster.Command silences,omitempty []cluster.Silence",
 	"cluster.Command tolerance,omitempty time.Duration",
 	"cluster.EventKind = tolerance",
 	"cluster.EventKind = tolerated",
 	"cluster.Kind = silences",
 	"cluster.Kind = tolerance",
+	"cluster.Operation prepared,omitempty bool",
 	"cluster.Silence at,omitzero time.Time",
 	"cluster.Silence for time.Duration",
 	"cluster.Silence id int64",

@@ -379,6 +379,8 @@ type Local struct {
 	// Replayed is the replay position of a standby, and ReplayTime the estimated time until it reaches End.
 	Replayed   LSN           `json:"replayed,omitempty"`
 	ReplayTime time.Duration `json:"replay_time,omitempty"`
+	// SlowReplayFor is how long ReplayTime has been at least LongReplay.
+	SlowReplayFor time.Duration `json:"slow_replay_for,omitempty"`
 	// reason why the last task failed or why the agent refuses to act; empty if there is none
 	Trouble string `json:"trouble,omitempty"`
 

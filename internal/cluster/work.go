@@ -42,6 +42,11 @@ func (w Work) Stalled() bool {
 	return w.Kind != "" && w.Idle >= 30*time.Second
 }
 
+// ReplayJustSlowed reports whether a long ReplayTime is too new to trust. A single slow record can cause it.
+func (l *Local) ReplayJustSlowed() bool {
+	return l.ReplayTime >= LongReplay && l.SlowReplayFor < 5*time.Second
+}
+
 // DescribeWork returns the progress of the server's own work, such as "shutdown, 120 MB so far". It returns "" if there is
 // none, if Task describes it, or if l is nil.
 func (l *Local) DescribeWork() string {

@@ -61,7 +61,7 @@ func slowReplay(s *Snapshot) []Finding {
 		return nil
 	}
 	best := slices.MinFunc(standbys, func(a, b *cluster.Local) int { return cmp.Compare(a.ReplayTime, b.ReplayTime) })
-	if best.ReplayTime <= s.PauseLimit {
+	if best.ReplayTime <= s.PauseLimit || slices.ContainsFunc(standbys, (*cluster.Local).ReplayJustSlowed) {
 		return nil
 	}
 	return []Finding{found(Finding{Kind: "replay_slow"}, fmt.Sprintf("%s needs about %v", best.Backend, best.ReplayTime.Round(time.Second)))}

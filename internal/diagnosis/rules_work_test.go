@@ -18,6 +18,9 @@ func TestWorkRules(t *testing.T) {
 		{"none is ready", func(_ *cluster.State, _, h2, h3 *cluster.Local) {
 			h2.ReplayTime, h3.ReplayTime = time.Hour, time.Minute
 		}, "h3 needs about 1m0s"},
+		{"one has only just slowed down", func(_ *cluster.State, _, h2, h3 *cluster.Local) {
+			h2.ReplayTime, h3.ReplayTime, h3.SlowReplayFor = time.Hour, time.Hour, time.Second
+		}, ""},
 		{"the ready one has priority 0", func(s *cluster.State, _, h2, _ *cluster.Local) {
 			h2.ReplayTime, s.Backends[2].Preference.Rank = time.Minute, -1
 		}, "h2 needs about 1m0s"},
@@ -35,7 +38,7 @@ func TestWorkRules(t *testing.T) {
 		s := Snapshot{Now: testStart, Managed: true, PauseLimit: 30 * time.Second, Reports: cluster.Reports{}, State: &cluster.State{Primary: "h1", Timeline: 1}}
 		for _, name := range []string{"h1", "h2", "h3"} {
 			s.State.Backends = append(s.State.Backends, cluster.Backend{Name: name, Agent: name, Status: cluster.StatusUp, Role: cluster.RoleStandby})
-			s.Reports[name] = cluster.Reported{Report: cluster.Report{Local: &cluster.Local{Backend: name, Server: cluster.ServerStandby, Timeline: 1}}}
+			s.Reports[name] = cluster.Reported{Report: cluster.Report{Local: &cluster.Local{Backend: name, Server: cluster.ServerStandby, Timeline: 1, SlowReplayFor: time.Minute}}}
 		}
 		s.State.Backends[0].Role, s.Reports["h1"].Local.Server = cluster.RolePrimary, cluster.ServerPrimary
 		tt.change(s.State, s.Reports["h1"].Local, s.Reports["h2"].Local, s.Reports["h3"].Local)

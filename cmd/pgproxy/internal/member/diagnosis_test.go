@@ -115,7 +115,7 @@ var provoke = map[string]func(*situation){
 		s.h1.Local.Server, s.h1.Local.Work.Kind = cluster.ServerStarting, cluster.WorkCrashRecovery
 	},
 	"replay_slow": func(s *situation) {
-		s.deps.Managed, s.state.Timeline = true, 1
+		s.deps.Managed, s.state.Timeline, s.h2.Local.SlowReplayFor = true, 1, time.Hour
 		s.h2.Local.Server, s.h2.Local.SystemID, s.h2.Local.Timeline, s.h2.Local.ReplayTime = cluster.ServerStandby, s.state.SystemID, 1, time.Hour
 	},
 	"work_stalled": func(s *situation) { s.h2.Local.Work = cluster.Work{Kind: cluster.WorkShutdown, Idle: time.Hour} },

@@ -7,8 +7,8 @@ import (
 
 func TestParseProcessState(t *testing.T) {
 	for stat, want := range map[string]ProcessState{
-		"7 (postgres) S 1 7 7 0 -1 4194560 10 0 0 0 12 34 0 0 20": {'S', "12+34"},
-		"7 (a ) R 1) T 1 7 7 0 -1 4194560 10 0 0 0 1 2 0 0 20":    {'T', "1+2"},
+		"7 (postgres) S 1 7 7 0 -1 4194560 10 0 0 0 12 34 0 0 20": {'S', 460 * time.Millisecond},
+		"7 (a ) R 1) T 1 7 7 0 -1 4194560 10 0 0 0 1 2 0 0 20":    {'T', 30 * time.Millisecond},
 		"":           {},
 		"7 (x) S 1 ": {},
 	} {
@@ -28,13 +28,13 @@ func TestActivity(t *testing.T) {
 		idle  bool
 		since int // index of the observation since which the process is idle; -1 if it is not idle
 	}{
-		{ProcessState{'S', "1+1"}, false, -1},
-		{ProcessState{'S', "1+1"}, true, 1},
-		{ProcessState{'S', "1+1"}, true, 1},
-		{ProcessState{'S', "2+1"}, true, 3}, // the process has used CPU time in between
-		{ProcessState{'T', "2+1"}, true, 3},
-		{ProcessState{'R', "2+1"}, false, -1},
-		{ProcessState{'T', "2+1"}, true, 6},
+		{ProcessState{'S', 2}, false, -1},
+		{ProcessState{'S', 2}, true, 1},
+		{ProcessState{'S', 2}, true, 1},
+		{ProcessState{'S', 3}, true, 3}, // the process has used CPU time in between
+		{ProcessState{'T', 3}, true, 3},
+		{ProcessState{'R', 3}, false, -1},
+		{ProcessState{'T', 3}, true, 6},
 	} {
 		a = a.Observe(begin.Add(time.Duration(i)*time.Second), step.state, step.idle)
 		want := time.Time{}
