@@ -21,6 +21,7 @@ type candidate struct {
 	// large if recovery_min_apply_delay is set.
 	replayBacklog uint64
 	replay        time.Duration // see cluster.Local.ReplayTime
+	replays       bool          // the standby is working off a backlog, so that replay is measured
 
 	order      int  // index in the list of backends
 	copies     int  // number of protected logical slots of which the standby has a copy

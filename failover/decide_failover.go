@@ -163,7 +163,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 		if old.Status != cluster.StatusDown || p.timeInStatus(old) < p.in.RestartWait {
 			return cause.Quote(fmt.Sprintf("it was shut down cleanly and has %v to come back", p.in.RestartWait))
 		}
-		if l.Postmaster == cluster.PostmasterStopping && !p.standbyHasAllWAL(old) && p.timeInStatus(old) < p.in.StartWait {
+		if l.Postmaster == cluster.PostmasterStopping && !p.standbyHasAllWAL(old) && min(p.timeInStatus(old), p.in.Now.Sub(p.in.Known.Received)) < p.in.StartWait {
 			return cause.Quote("it is still sending its last WAL, which no standby has yet")
 		}
 	}

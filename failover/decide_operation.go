@@ -162,7 +162,7 @@ func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 			all = append(all, candidate{
 				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replayBacklog: seen.LagBytes / maxLag, order: i, rebuilding: b.Recovery != nil,
 				unfit: p.unfitAsPrimary(b, l), target: b.Name == o.Target, preference: b.Preference, copies: p.readyCopies(l), mismatches: l.Mismatches(),
-				near: p.state.SameSite(b.Name, o.Old), replay: l.ReplayTime,
+				near: p.state.SameSite(b.Name, o.Old), replay: l.ReplayTime, replays: l.Work.Kind == cluster.WorkReplay,
 			})
 		}
 	}

@@ -24,7 +24,9 @@ func (p *pass) withoutProgress(backend string, waited time.Duration) time.Durati
 	switch r := p.in.Reports[p.state.Backend(backend).Agent]; {
 	case p.awaitsReport(backend):
 		return 0
-	case r.Local != nil && r.Local.Work.Idle > 0:
+	case r.Local == nil, !r.Local.Clean && (r.Local.Server == cluster.ServerStopped || r.Local.Server == cluster.ServerBusy):
+		// A crash has undone the progress.
+	case r.Local.Work.Idle > 0:
 		return min(waited, r.Local.Work.Idle+p.in.Now.Sub(r.At))
 	}
 	return waited
@@ -48,7 +50,9 @@ func soonerStandby(best candidate, others []candidate) *candidate {
 	others = slices.DeleteFunc(slices.Clone(others), func(c candidate) bool {
 		// A standby connects to another server only after it has replayed its own WAL.
 		tooLate := !c.hasWALOf(best) && c.replay >= matchWait/2
-		return best.replay-c.replay < cluster.LongReplay || tooLate || c.mismatches > best.mismatches || c.copies < best.copies || best.near && !c.near
+		// An assumed rate must not outweigh a larger backlog.
+		doubtful := !c.replays && c.replayBacklog > best.replayBacklog
+		return best.replay-c.replay < cluster.LongReplay || tooLate || doubtful || c.mismatches > best.mismatches || c.copies < best.copies || best.near && !c.near
 	})
 	if len(others) == 0 {
 		return nil
@@ -100,10 +104,10 @@ func replaceRecoveringPrimary(p *pass) {
 		if !b.Preference.Promotable() || !p.mayBecomePrimary(b) {
 			continue
 		}
-		if len(reports.SlotsLostBy(&p.state, b.Name)) > 0 { // any of these standbys may turn out to have the most WAL
+		own := p.agentReport(b)
+		if len(reports.SlotsLostBy(&p.state, own)) > 0 { // a matching host or a site may outweigh the copies
 			return
 		}
-		own := p.agentReport(b)
 		ready = ready || own.ReplayTime < cluster.LongReplay && !p.unfitAsPrimary(b, own)
 	}
 	if ready {

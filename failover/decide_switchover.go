@@ -82,16 +82,15 @@ func (p *pass) bothAgentsReport(o *cluster.Operation) bool {
 // can continue. The parameter agents is how long the current phase may last before an agent that is not
 // reporting becomes such a reason.
 func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) string {
+	if o.Phase == cluster.PhaseCheckpoint && (p.awaitsReport(o.Old) || p.awaitsReport(o.Target)) {
+		agents = forever // a checkpoint can outlast an election or a silence
+	}
 	if p.state.Shares(o.Old, o.Target) {
 		return p.whyNoDiskSwitchover(o, agents)
 	}
 	old, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
 	seen, ready := p.readyObservation(p.state.Backend(o.Target))
 	late := p.timeInPhase() >= agents
-	// A checkpoint can outlast an election or a silence.
-	if o.Phase == cluster.PhaseCheckpoint {
-		late = late && !slices.ContainsFunc([]string{o.Old, o.Target}, p.awaitsReport)
-	}
 	switch {
 	case p.views[o.Old].down, p.diskHangs(p.state.Backend(o.Old)):
 		return o.Old + " is lost"

@@ -235,7 +235,7 @@ func (p *pass) syncStandbysFor(candidate string) *cluster.Chosen {
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
 		if l := p.agentReport(b); b.Name != candidate && l != nil && l.Server == cluster.ServerStandby && p.mayConfirm(b) && p.reached(b) &&
-			!(l.Delayed && l.RemoteApply) && l.ReplayTime < ready+p.in.timers().StandbyConnect() {
+			!(l.Delayed && l.RemoteApply) && (l.ReplayTime < ready+p.in.timers().StandbyConnect() || l.ReplayJustSlowed()) {
 			available = append(available, b.Name)
 		}
 	}

@@ -184,7 +184,7 @@ func (s *script) operator(t *testing.T, d *datadriven.TestData) string {
 			if c.Override = slices.Contains(w, "prepared"); slices.Contains(w, "at-shutdown") {
 				c.Cause = &cause.Cause{Code: cause.HostShutdown}
 			} else if slices.Contains(w, "recovering") {
-				c.Operation = cluster.Failover
+				c.Operation, c.Cause = cluster.Failover, &cause.Cause{Code: cause.Ordered, Operator: "root"}
 			}
 		case "upgrade":
 			c.Kind, c.Operation, c.Backend, c.Target = cluster.KindBegin, cluster.MajorUpgrade, s.state.Primary, w[1]

@@ -16,7 +16,7 @@ type Known struct {
 	Promoted     time.Time // when another server last became the primary; zero if not since this member started
 	Began        time.Time // when the current operation began
 	Phase        time.Time // when the phase or candidate of the operation last changed
-	// Received is when the WAL of the target of an operation last grew.
+	// Received is when the WAL of a standby last grew. During an operation, only its target counts.
 	Received time.Time
 	// Fetching is when a limited catch-up (cluster.CatchUp.Limited) of the current operation expires. It is zero if none has begun.
 	Fetching time.Time
@@ -252,8 +252,10 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 	if heard := lastWALMessage(s, reports); heard.After(k.Heard) {
 		k.Heard = heard
 	}
-	if o := s.Operation; o != nil && !o.InPlace() && logs[o.Target].End > k.Logs[o.Target].End {
-		k.Received = at
+	for name, log := range logs {
+		if o := s.Operation; name != s.LastPrimary() && (o == nil || name == o.Target) && log.End > k.Logs[name].End {
+			k.Received = at
+		}
 	}
 	k.Logs, k.Runs, k.Streamed = logs, runs, streamed
 	return k

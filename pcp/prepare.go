@@ -62,7 +62,7 @@ func (w *workReporter) report(ctx context.Context, state *cluster.State) error {
 		return nil
 	}
 	reports, _ := w.deps.reports(ctx) // Without a leader there is no progress to show.
-	if w.at = time.Now(); cluster.Reports(reports).Advancing() {
+	if w.at = time.Now(); cluster.Reports(reports).Advancing(state, w.at) {
 		w.advanced = w.at
 	}
 	for _, b := range state.Backends {

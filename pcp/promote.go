@@ -49,6 +49,11 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 	if err := s.awaitTransactions(ctx, r, time.Duration(o.Wait*float64(time.Second))); err != nil {
 		return err
 	}
+	if time.Since(work.at) >= keepAliveInterval { // the awaited transactions may have written much
+		if expected, err = s.prepareSwitchover(ctx, r, o); err != nil {
+			return err
+		}
+	}
 	if o.Wait > 0 || time.Since(checked) >= keepAliveInterval { // a slot may have been created meanwhile
 		if err := s.awaitCopies(ctx, r, o); err != nil {
 			return err

@@ -22,22 +22,24 @@ func (s *Server) recoveringPrimary(ctx context.Context) cluster.Reports {
 // interruptRecovery replaces a primary that is in crash recovery. The failover stops that server.
 func (s *Server) interruptRecovery(ctx context.Context, r *request, o nodeRequest, reports cluster.Reports) error {
 	state := s.deps.Cluster.State()
-	old, lost, proven := state.LastPrimary(), reports.SlotsLostBy(state, o.Node), reports.HaveAllCommits(state)
-	switch {
-	case reports.RunningStandby(state, o.Node) == nil:
+	standby := reports.RunningStandby(state, o.Node)
+	if standby == nil {
 		return conflict("%s is not a running standby that can be promoted; see pgproxy health", o.Node)
+	}
+	old, lost, proven := state.LastPrimary(), reports.SlotsLostBy(state, standby), reports.HaveAllCommits(state)
+	switch {
 	case !proven && !o.AcceptLoss:
 		return conflict("%s is in crash recovery, and no standby is known to have every acknowledged commit; wait for it, which loses nothing, "+
 			"or run pgproxy promote %s --accept-loss", old, o.Node)
 	case len(lost) > 0 && !o.AcceptLoss && !o.LoseSlots:
-		return conflict("%s is in crash recovery, and %s has no ready copy of these logical slots: %s; wait for the recovery, or use --lose-slots",
+		return conflict("%s is in crash recovery, and promoting %s may lose these logical slots: %s; wait for the recovery, or use --lose-slots",
 			old, o.Node, slotNames(lost))
 	}
 	if err := s.sendSlotWarnings(r, o.Node, slotWarnings(lost, nil, o.Node)); err != nil {
 		return err
 	}
 	begun, _, err := s.propose(ctx, r, cluster.Command{
-		Kind: cluster.KindBegin, Operation: cluster.Failover, Backend: old, Target: o.Node, Override: o.AcceptLoss,
+		Kind: cluster.KindBegin, Operation: cluster.Failover, Backend: old, Target: o.Node, Override: !proven,
 	})
 	if err != nil {
 		return err

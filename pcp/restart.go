@@ -372,7 +372,11 @@ func (run *restartRun) perform(ctx context.Context, step RestartStep) error {
 	}
 	c := cluster.Command{Kind: cluster.KindRestartStandby, Backend: step.Node}
 	if step.Action != restartStandby {
+		checked := time.Now()
 		expected, err := run.preparePause(ctx, step)
+		if err == nil && time.Since(checked) >= keepAliveInterval { // a slot may have been created meanwhile
+			err = run.prepare(ctx, step)
+		}
 		if err != nil {
 			return err
 		}

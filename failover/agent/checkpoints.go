@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
@@ -65,7 +66,12 @@ func (l *loop) currentCheckpoints(ctx context.Context) *checkpointRun {
 	a.checkpoints.latest.Store(r)
 	a.background.Go(func() {
 		defer close(r.done)
-		r.last, r.err = repeatCheckpoint(func() error { return a.checkpoint(ctx) })
+		r.last, r.err = repeatCheckpoint(func() error {
+			if a.disk.writeError() != "" { // A checkpoint on a full disk would crash the server.
+				return errors.New("no checkpoint is run, because the server's disk takes no writes")
+			}
+			return a.checkpoint(ctx)
+		})
 		r.ended = time.Now()
 	})
 	return r

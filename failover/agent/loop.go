@@ -391,9 +391,9 @@ func (l *loop) preempt(s Step) {
 	switch l.task.step.Action {
 	case ActionRebuild, ActionRewind, ActionStartStandby, ActionRestartStandby, ActionFollow, ActionDetach, ActionCheckpoint, ActionCleanUp:
 	case ActionStopClean, ActionStartPrimary, ActionRestartPrimary:
-		// These steps last as long as the server works. A failover does not wait for that (S2), and neither does a
+		// These steps last as long as the server works. A stop for safety does not wait for that (S2, S7), and neither does a
 		// switchover that the leader has given up.
-		if s.Action == ActionKill || s.Action == ActionRestartPrimary && l.task.step.Action == ActionStopClean {
+		if s.Action == ActionKill || s.Action == ActionStopHard || s.Action == ActionFence || s.Action == ActionRestartPrimary && l.task.step.Action == ActionStopClean {
 			l.task.cancel()
 		}
 		return

@@ -184,6 +184,7 @@ func (k *slotKeeper) lostReceivers() []string {
 type slotUse struct {
 	since, starting time.Time
 	restart         cluster.LSN // position at the last update; 0 if this agent has since changed the slot
+	replayed        cluster.LSN // replay position of the standby at the last update, or 0
 }
 
 // startingGracePeriod is how long a standby that was starting up may refuse TCP connections before it counts
@@ -213,6 +214,8 @@ func (k *slotKeeper) trackUnused(slots []plan.Slot, primary bool) {
 		switch {
 		case o.Alive && !o.Ready && local.StateOf(o.Err) == cluster.ServerStarting:
 			u.starting = now
+		case o.Ready && u.replayed != 0 && u.replayed < o.ReplayLSN && o.ReplayLSN < o.LSN:
+			u = slotUse{since: now} // The standby connects when it has replayed the WAL that it has received.
 		case u.since.IsZero(), o.Ready && !u.starting.IsZero(), u.restart != 0 && s.Restart > u.restart:
 			u = slotUse{since: now}
 		}
@@ -226,7 +229,7 @@ func (k *slotKeeper) trackUnused(slots []plan.Slot, primary bool) {
 		if now.Sub(u.starting) >= gap {
 			s.Unused = now.Sub(u.since)
 		}
-		u.restart = s.Restart
+		u.restart, u.replayed = s.Restart, o.ReplayLSN
 		unused[s.Name] = u
 	}
 	k.unused = unused

@@ -86,6 +86,13 @@ func TestSlotOfAServerThatReplays(t *testing.T) {
 	if !kept() {
 		t.Error("it has come to the end of its log, and what it needs next goes")
 	}
+	for replayed, want := range map[cluster.LSN]bool{100: false, 101: true} {
+		a.slots.unused["pgproxy_h2"] = slotUse{since: time.Now().Add(-time.Hour), replayed: 100}
+		seen.ReplayLSN, seen.LSN = replayed, 200
+		if got := kept(); got != want {
+			t.Errorf("replay of a backlog went from 100 to %d: the slot is kept: %t, want %t", replayed, got, want)
+		}
+	}
 }
 
 // TestSlotsWhileCopying checks that the slots of a running standby keep advancing during its rebuild.

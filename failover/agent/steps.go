@@ -114,6 +114,7 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 			if err := a.upgrade.runStep(ctx, t); err != nil {
 				return &finalError{err}
 			}
+			a.checkpoints.latest.Store(nil) // Clients have written while the new version's directory was created.
 		}
 		if c := a.Checkpoints(ctx); c.Failed != "" {
 			return final("%s", c.Failed)

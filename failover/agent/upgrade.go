@@ -197,7 +197,7 @@ func (k *upgradeKeeper) undo(ctx context.Context, t *task, h *pgupgrade.Host, f 
 func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f UpgradeFiles) error {
 	a := k.a
 	if !f.Converted() {
-		if err := a.server.StopHard(ctx); err != nil {
+		if err := a.server.StopInOrder(ctx); err != nil {
 			return err
 		}
 		// The old value must not reappear in the new version's files.

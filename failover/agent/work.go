@@ -24,6 +24,7 @@ type workWatch struct {
 type expectedWork struct {
 	kind       cluster.WorkKind
 	asPrimary  bool
+	lacksWAL   bool // the standby has replayed all WAL that it has
 	replayTime time.Duration
 	slowSince  time.Time     // since when replayTime has been at least cluster.LongReplay, or zero
 	task       *taskProgress // set for a rewind or a copy
@@ -86,7 +87,9 @@ func (w *workWatch) run(ctx context.Context) {
 		}
 		idle := r.Idle()
 		if kind == cluster.WorkReplay || kind == cluster.WorkPromotion { // A restartpoint brings neither to an end.
-			idle = time.Since(r.Startup)
+			if idle = time.Since(r.Startup); e.lacksWAL {
+				idle = now.Sub(m.advanced)
+			}
 		}
 		if e.task != nil {
 			if _, text := e.task.get(); text != detail {
@@ -140,7 +143,7 @@ func (l *loop) estimateReplay(s *inspection) {
 // expectWork tells the workWatch what the server is doing now.
 func (l *loop) expectWork() {
 	s, o := &l.last, l.view.State.Operation
-	e := &expectedWork{asPrimary: !s.StandbySignal, replayTime: l.replayTime}
+	e := &expectedWork{asPrimary: !s.StandbySignal, lacksWAL: s.waitsForWAL, replayTime: l.replayTime}
 	if l.replayTime >= cluster.LongReplay {
 		e.slowSince = cmp.Or(l.a.work.expected.Load().slowSince, time.Now())
 	}

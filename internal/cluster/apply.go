@@ -142,6 +142,9 @@ func (e *edit) addEvent(event Event) {
 // setStatusAndRole sets the status and role of b, and updates b.Since if either changes.
 func (e *edit) setStatusAndRole(b *Backend, status Status, role Role) {
 	if b.Status != status {
+		if b.Status == StatusUp && e.Format >= Release130 {
+			b.Weakened = e.weakened(b)
+		}
 		// Drop the backend's problems without an event of their own. The event for the new status supersedes
 		// them.
 		e.dropProblems(func(p Problem) bool { return p.Backend == b.Name })

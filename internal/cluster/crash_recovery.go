@@ -41,15 +41,26 @@ func (all Reports) RunningStandby(s *State, name string) *Local {
 // HaveAllCommits reports whether synchronous replication proves that one of the running standbys has every acknowledged
 // commit. The failover itself checks their WAL (S5).
 func (all Reports) HaveAllCommits(s *State) bool {
-	weakens := func(p Problem) bool {
-		return p.Backend == s.LastPrimary() && slices.Contains([]ProblemKind{ProblemGuaranteeVoid, ProblemDurability, ProblemImpostor, ProblemSyncChanged}, p.Kind)
-	}
+	primary := s.Backend(s.LastPrimary())
 	missing := slices.DeleteFunc(slices.Clone(s.Sync.Standbys), func(name string) bool { return all.RunningStandby(s, name) != nil })
 	return s.Sync.Method != SyncNone && len(missing) < min(s.Sync.Num, len(s.Sync.Standbys)) &&
-		s.Guarantee.AtStake(s.LastPrimary()) == "" && !slices.ContainsFunc(s.Problems, weakens)
+		primary != nil && s.Guarantee.AtStake(primary.Name) == "" && !s.weakened(primary)
 }
 
-// SlotsLostBy returns the primary's logical slots that the promotion of the named standby would lose.
-func (all Reports) SlotsLostBy(s *State, standby string) []SlotCopies {
-	return LostBy(all.SlotCopies(s, all.PrimarySlots(s)), standby)
+// weakened reports whether the primary b may have acknowledged commits without its synchronous standbys.
+func (s *State) weakened(b *Backend) bool {
+	return b.Status != StatusUp && b.Weakened || slices.ContainsFunc(s.Problems, func(p Problem) bool {
+		return p.Backend == b.Name && slices.Contains([]ProblemKind{ProblemGuaranteeVoid, ProblemDurability, ProblemImpostor, ProblemSyncChanged}, p.Kind)
+	})
+}
+
+// SlotsLostBy returns the primary's logical slots that a failover to the given standby may lose. That includes the
+// slots which a standby with more WAL lacks, because it is promoted if the fetch of its WAL fails.
+func (all Reports) SlotsLostBy(s *State, standby *Local) []SlotCopies {
+	return slices.DeleteFunc(all.SlotCopies(s, all.PrimarySlots(s)), func(c SlotCopies) bool {
+		return !slices.ContainsFunc(s.Backends, func(b Backend) bool {
+			l := all.RunningStandby(s, b.Name)
+			return l != nil && (b.Name == standby.Backend || l.End > standby.End && b.Preference.Promotable()) && !slices.Contains(c.Ready, b.Name)
+		})
+	})
 }

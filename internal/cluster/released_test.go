@@ -28,6 +28,7 @@ var unreleased = []string{
 	"cause.Code = crash_recovery",
 	"cause.Code = fetching_as_target",
 	"cause.Code = fetching_for_replay",
+	"cluster.Backend weakened,omitempty bool",
 	"cluster.CatchUp named,omitempty bool",
 	"cluster.CatchUp sooner,omitempty bool",
 	"cluster.Command silences,omitempty []cluster.Silence",

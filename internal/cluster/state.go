@@ -23,6 +23,8 @@ type Backend struct {
 	Role           Role   `json:"role"`
 	// Rebuild is true if the server needs a new base backup. It gets no queries until it has been rebuilt.
 	Rebuild bool `json:"rebuild,omitempty"`
+	// Weakened is true if a problem weakened synchronous replication when the status was last up. It requires Release130.
+	Weakened bool `json:"weakened,omitempty"`
 	// Recovery describes the rebuild that is in progress. It is non-nil only with StatusRecovering, and is
 	// immutable.
 	Recovery *Recovery `json:"recovery,omitempty"`

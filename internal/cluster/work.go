@@ -63,9 +63,13 @@ func (l *Local) DescribeWork() string {
 
 // Advancing reports whether a server has work that is coming to an end, so that a wait for the cluster should continue.
 // The replay of a streaming standby may never end, and no operation waits for a copy, so neither counts.
-func (all Reports) Advancing() bool {
-	for _, r := range all {
-		if l := r.Local; l != nil && l.Work.Kind != "" && l.Work.Kind != WorkCopy && !l.Work.Stalled() && (l.Work.Kind != WorkReplay || l.Streamed == 0) {
+func (all Reports) Advancing(s *State, now time.Time) bool {
+	for _, b := range s.Backends {
+		o := s.Operation
+		if b.Status == StatusDetached || all[b.Agent].Stale(now) || o != nil && b.Name != o.Old && b.Name != o.Target && b.Name != o.Candidate {
+			continue
+		}
+		if l := all.agent(&b); l != nil && l.Work.Kind != "" && l.Work.Kind != WorkCopy && !l.Work.Stalled() && (l.Work.Kind != WorkReplay || l.Streamed == 0) {
 			return true
 		}
 	}

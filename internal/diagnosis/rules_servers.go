@@ -21,7 +21,7 @@ func primary(s *Snapshot) []Finding {
 	hasPrimary := slices.ContainsFunc(s.State.Backends, func(b cluster.Backend) bool { return b.Role == cluster.RolePrimary })
 	switch o := s.State.Operation; {
 	case s.CutOff:
-	case o != nil && o.Kind.Planned() && s.Reports.Advancing():
+	case o != nil && o.Kind.Planned() && s.Reports.Advancing(s.State, s.Now):
 	case o != nil && s.Now.Sub(o.Began) > operationGrace+cmp.Or(s.State.Upgrading(), &cluster.Upgrade{}).MaxPause:
 		return []Finding{found(Finding{Kind: "operation_late"}, o.Kind.String())}
 	case o == nil && !hasPrimary && !s.NoBackends && !s.OnlyReads:

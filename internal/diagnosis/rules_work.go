@@ -44,8 +44,8 @@ func crashRecovery(s *Snapshot) []Finding {
 				return cmp.Compare(a.ReplayTime, b.ReplayTime)
 			}
 			return cmp.Or(cmp.Compare(b.End, a.End), cmp.Compare(a.ReplayTime, b.ReplayTime))
-		}).Backend
-		if detail += "; to promote a standby at once, run pgproxy promote " + best; !proven {
+		})
+		if detail += "; to promote a standby at once, run pgproxy promote " + best.Backend; !proven {
 			detail += " --accept-loss"
 		} else if len(s.Reports.SlotsLostBy(s.State, best)) > 0 {
 			detail += " --lose-slots"

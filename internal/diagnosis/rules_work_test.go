@@ -25,7 +25,7 @@ func TestWorkRules(t *testing.T) {
 			h2.ReplayTime, s.Backends[2].Preference.Rank = time.Minute, -1
 		}, "h2 needs about 1m0s"},
 		{"a long switchover advances", func(s *cluster.State, h1, _, _ *cluster.Local) {
-			s.Operation, h1.Work = &cluster.Operation{Kind: cluster.Switchover}, cluster.Work{Kind: cluster.WorkCheckpoint, Idle: time.Second}
+			s.Operation, h1.Work = &cluster.Operation{Kind: cluster.Switchover, Old: "h1"}, cluster.Work{Kind: cluster.WorkCheckpoint, Idle: time.Second}
 		}, ""},
 		{"a checkpoint stalls", func(_ *cluster.State, h1, _, _ *cluster.Local) {
 			h1.Work = cluster.Work{Kind: cluster.WorkCheckpoint, Idle: time.Minute}
@@ -38,7 +38,7 @@ func TestWorkRules(t *testing.T) {
 		s := Snapshot{Now: testStart, Managed: true, PauseLimit: 30 * time.Second, Reports: cluster.Reports{}, State: &cluster.State{Primary: "h1", Timeline: 1}}
 		for _, name := range []string{"h1", "h2", "h3"} {
 			s.State.Backends = append(s.State.Backends, cluster.Backend{Name: name, Agent: name, Status: cluster.StatusUp, Role: cluster.RoleStandby})
-			s.Reports[name] = cluster.Reported{Report: cluster.Report{Local: &cluster.Local{Backend: name, Server: cluster.ServerStandby, Timeline: 1, SlowReplayFor: time.Minute}}}
+			s.Reports[name] = cluster.Reported{At: testStart, Report: cluster.Report{Local: &cluster.Local{Backend: name, Server: cluster.ServerStandby, Timeline: 1, SlowReplayFor: time.Minute}}}
 		}
 		s.State.Backends[0].Role, s.Reports["h1"].Local.Server = cluster.RolePrimary, cluster.ServerPrimary
 		tt.change(s.State, s.Reports["h1"].Local, s.Reports["h2"].Local, s.Reports["h3"].Local)

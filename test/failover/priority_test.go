@@ -43,6 +43,8 @@ func TestExcludedStandbyHasMostWAL(t *testing.T) {
 		return strings.Contains(nodes, "failover_priority")
 	})
 
+	// The agent reconnects h2 once, to use the slot. That would replace the stopped WAL sender.
+	await.True(t, "h2 streams through its slot", answers(h1, "SELECT active::text FROM pg_replication_slots WHERE slot_name = 'pgproxy_h2'", "true"))
 	must(h1.StopProcesses(ctx, regexp.MustCompile(`walsender .*`+regexp.QuoteMeta(h2.IP)+`\(`)))
 	must(h1.Exec(ctx, "CREATE TABLE last_commits AS SELECT generate_series(1, 10000)"))
 	const count = "SELECT count(*)::text FROM last_commits"

@@ -221,8 +221,8 @@ func TestMajorLinkFaults(t *testing.T) {
 		s, rows := newLinkSite(t, debian), ""
 		// The command would refuse a standby that lags already. The primary's checkpoint waits until the rows have changed.
 		checkpointer := s.h1.checkpointer()
-		s.h1.run("kill -STOP " + checkpointer)
 		s.link("upgrade begins", func() {
+			s.h1.run("kill -STOP " + checkpointer) // while the agent runs initdb
 			s.h2.psql("SELECT pg_wal_replay_pause()")
 			rows = s.change()
 			s.h1.run("kill -CONT " + checkpointer)

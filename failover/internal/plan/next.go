@@ -546,7 +546,7 @@ func nextRunningStandby(v View, b *cluster.Backend) Step {
 		return refuse("the server is a standby on timeline %d, which is newer than the cluster's timeline %d: an operator must decide which data to keep", s.Timeline, v.State.Timeline)
 	case v.divergedTimeline():
 		return rebuildStep(v, fmt.Sprintf("the server's timeline %d differs from the cluster's timeline of the same number, which pg_rewind cannot detect", s.Timeline))
-	case !v.canFollow():
+	case !v.canFollow() && !v.mayEndInPartialRecord():
 		return rewindStep(v, v.describeDivergence())
 	case v.replayedBeyondFork():
 		return rewindStep(v, fmt.Sprintf("the restored server has replayed timeline %d beyond the cluster's fork", s.ReplayTimeline))
@@ -598,6 +598,17 @@ func (v View) canFollow() bool {
 		return !v.Server.WasPrimary
 	}
 	return state.Continues(v.Server.Timeline, v.Server.End, v.Server.History)
+}
+
+// mayEndInPartialRecord reports whether a running standby's WAL beyond the fork may be only the beginning of a record, which
+// the new primary has received too. WAL is cut inside a record only at the end of a page. Such a standby can follow
+// without a rewind, unless its replay passes the fork.
+func (v View) mayEndInPartialRecord() bool {
+	const page = 8192
+	s := &v.Server
+	aligned := s.End%page == 0
+	s.End = s.Replayed // v is a copy
+	return aligned && s.Replayed != 0 && !s.Delayed && v.canFollow()
 }
 
 // history returns the history of the cluster's current timeline, or nil if it is unknown.

@@ -161,7 +161,7 @@ func (m *member) serversAdvance(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, moveWait)
 	defer cancel()
 	reports, _ := m.main.watchdog.AllReports(ctx) // Without a leader, no operation advances.
-	return cluster.Reports(reports).Advancing()
+	return cluster.Reports(reports).Advancing(m.main.watchdog.State(), time.Now())
 }
 
 // shutdownSwitchover returns the command that moves the primary to another host, or an error if no host can or may

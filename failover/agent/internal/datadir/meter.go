@@ -15,6 +15,10 @@ import (
 // MeterInterval is the time between two readings of a Meter.
 const MeterInterval = 500 * time.Millisecond
 
+// retryGap separates replay from retries. A startup process that lacks WAL reads its last page again every
+// wal_retrieve_retry_interval, which is 5 s by default.
+const retryGap = 4 * time.Second
+
 // Reading is the progress of the two processes that do the work of checkpoints, shutdowns, starts and replay. The
 // archiver and the WAL senders are left out, because waiting for them is no progress.
 type Reading struct {
@@ -67,10 +71,15 @@ func (m *Meter) Read(dir string) Reading {
 		if !c.checkpointer {
 			advanced, r.StartupPID, r.Segment = &r.Startup, pid, c.segment
 		}
-		if c.advancedSince(m.last[pid], now.Sub(m.at)) {
-			*advanced = now
+		before := m.last[pid]
+		if c.activeAt = before.activeAt; c.advancedSince(before, now.Sub(m.at)) {
+			if c.checkpointer || now.Sub(c.activeAt) < retryGap || c.bytes > before.bytes+1<<20 {
+				*advanced = now
+			}
+			c.activeAt = now
 		}
-		r.Bytes += c.bytes - min(c.bytes, m.last[pid].bytes)
+		seen[pid] = c
+		r.Bytes += c.bytes - min(c.bytes, before.bytes)
 	}
 	m.at, m.last = now, seen
 	return *r
@@ -84,6 +93,7 @@ type counters struct {
 	syncing        bool
 	bytes, wakeups uint64
 	cpu            time.Duration
+	activeAt       time.Time // the last reading at which advancedSince was true
 }
 
 // advancedSince reports whether the process has done more than poll, as the checkpointer does while it waits for the WAL senders.
