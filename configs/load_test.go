@@ -408,6 +408,7 @@ func TestGoodFiles(t *testing.T) {
 		}, want: func(c *Config) { c.Listen.Driver, c.Backends = proxy.DriverGoroutine, one }},
 		"balance": {want: func(c *Config) {
 			c.Balance = lb.Config{
+				RepeatableRead:   lb.RepeatableReadBalanced,
 				Mode:             lb.ModeSession,
 				Consistency:      lb.ConsistencyEventual,
 				MaxLag:           0,

@@ -289,6 +289,11 @@ balance:
   # transaction: they are balanced and prepared, and need no server connection in between. They keep
   # no table locks, and now() is the time at which the transaction begins on the primary.
   transactions: primary
+  # Where a read-only REPEATABLE READ transaction starts. It cannot leave a standby, so it fails
+  # there with error 40001 if it later needs the primary. With `primary`, it uses a standby only if
+  # the primary is down or has weight 0, or if a redirect or a hint on BEGIN asks for one. With
+  # `balanced`, it follows the weights like other reads.
+  repeatable_read: primary
   # Functions to treat as read-only even though they are declared volatile. Give the names without
   # a schema. Everything that such a function calls must also be read-only.
   read_functions: []

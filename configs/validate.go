@@ -300,6 +300,7 @@ func (v validator) balance() {
 	oneOf(v, "balance.consistency", b.Consistency, lb.ConsistencyCluster, lb.ConsistencyUser, lb.ConsistencySession, lb.ConsistencyEventual, lb.ConsistencyPrimary)
 	v.duration("balance.max_lag", b.MaxLag, 0, 30*day)
 	oneOf(v, "balance.transactions", b.Transactions, lb.TransactionsPrimary, lb.TransactionsUntilWrite)
+	oneOf(v, "balance.repeatable_read", b.RepeatableRead, lb.RepeatableReadPrimary, lb.RepeatableReadBalanced)
 	reads := make(map[string]bool)
 	for i, name := range b.ReadFunctions {
 		reads[name] = true

@@ -33,12 +33,23 @@ const (
 	TransactionsUntilWrite Transactions = "until_write"
 )
 
+// RepeatableRead determines where a read-only REPEATABLE READ transaction starts.
+type RepeatableRead string
+
+// The values of balance.repeatable_read.
+const (
+	RepeatableReadPrimary  RepeatableRead = "primary"  // on the primary, unless a hint, redirect or weight asks for standbys
+	RepeatableReadBalanced RepeatableRead = "balanced" // on any server, like other reads
+)
+
 // Config is the `balance` section of the configuration.
 type Config struct {
 	Mode         Mode          `yaml:"mode"`
 	Consistency  Consistency   `yaml:"consistency"`
 	MaxLag       time.Duration `yaml:"max_lag"` // a standby with more lag receives no reads; 0 means no limit
 	Transactions Transactions  `yaml:"transactions"`
+
+	RepeatableRead RepeatableRead `yaml:"repeatable_read"`
 
 	// ReadFunctions lists functions that are treated as reads even if they are declared VOLATILE.
 	// WriteFunctions lists functions that are treated as writes regardless of their declaration. Names have
@@ -79,6 +90,7 @@ func Default() Config {
 		Consistency:    ConsistencyUser,
 		MaxLag:         10 * time.Second,
 		Transactions:   TransactionsPrimary,
+		RepeatableRead: RepeatableReadPrimary,
 		CatalogRefresh: time.Minute,
 		CacheSize:      16 << 20,
 		CatalogMemory:  256 << 20,

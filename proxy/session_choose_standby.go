@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
+	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // Choose picks the server for a read. attached is the standby to which the session is already connected, if
@@ -61,6 +62,17 @@ func (e *sessionEnv) preferred(attached string, hint lb.Target) string {
 		return e.setReadBackend(r, "")
 	}
 	return e.setReadBackend(r, e.keepOrPickStandby(r, cmp.Or(attached, e.readBackend)))
+}
+
+var _ session.SnapshotBalancer = (*sessionEnv)(nil)
+
+// BalancesSnapshots implements session.SnapshotBalancer. It uses the primary's configured weight, because the weight in
+// the routing is also 0 during a pause and at another site.
+func (e *sessionEnv) BalancesSnapshots() bool {
+	e.updateRedirect()
+	primary := e.cluster.State().UpPrimary()
+	return e.session.client.readOnly || e.cluster.Settings().Balance.RepeatableRead == lb.RepeatableReadBalanced || e.redirectTarget != "" ||
+		primary == nil || primary.Weight == 0 || e.cluster.Availability() == upstream.PrimaryAbsent
 }
 
 // LongPoolWait reports whether the session would wait in a long pool queue if it moved from the given standby

@@ -1,4 +1,5 @@
 balance:
+  repeatable_read: balanced
   mode: session
   consistency: eventual
   max_lag: 0

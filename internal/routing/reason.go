@@ -26,6 +26,7 @@ const (
 	Batch
 	StandbyError
 	SetConfig
+	RepeatableRead
 
 	ByClient
 	ByProxy
@@ -105,6 +106,10 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	SetConfig: {
 		"set_config", "the transaction has changed a setting in a way that keeps it on the primary",
 		"at READ COMMITTED, send set_config(name, value, true) alone, with constants or parameters that are not NULL; for a built-in setting, use SET LOCAL instead",
+	},
+	RepeatableRead: {
+		"repeatable_read", "a REPEATABLE READ transaction starts on the primary, because it could not move there later",
+		"if the application retries after error 40001, set balance.repeatable_read: balanced, or add the comment /* pgproxy: standby */ to BEGIN",
 	},
 
 	ByClient: {"client", "the client prepared the statement", ""},

@@ -53,6 +53,9 @@ func (pl *router) addToBatch(m *message) {
 			kind = batchBegins
 		}
 	}
+	if kind == batchBegins && pl.snapshotNeedsPrimary(m.verdict) {
+		kind = batchWrites
+	}
 	if kind == batchWrites && b.kind != batchWrites {
 		b.notRead = m.statementVerdict()
 	}

@@ -66,7 +66,8 @@ func (pl *router) whyRouted(slot Slot) string {
 		return routing.Standby.Meaning()
 	case b.hint == lb.ToPrimary:
 		return "a comment hint in the statement requests the primary"
-	case pl.cause.reason == routing.Transaction, pl.cause.reason == routing.TransactionMode && pl.cause.by != b.notRead:
+	case pl.cause.reason == routing.Transaction, pl.cause.reason == routing.RepeatableRead,
+		pl.cause.reason == routing.TransactionMode && pl.cause.by != b.notRead:
 		// The transaction had chosen the primary before this batch.
 	case b.notRead != nil && b.notRead.Why != "" && !(b.setterFits() && pl.exchange.txMoving()):
 		return b.notRead.Why
@@ -188,6 +189,8 @@ func (pl *router) noteNotRead(m *message, v *lb.Verdict) {
 // causeOfBegin returns why the transaction that v begins cannot start on a standby.
 func (pl *router) causeOfBegin(v *lb.Verdict) primaryCause {
 	switch tag, _ := plainBegin(v); {
+	case pl.snapshotNeedsPrimary(v):
+		return primaryCause{routing.RepeatableRead, v}
 	case tag == "":
 		return primaryCause{routing.TransactionMode, v}
 	case pl.settings.pinned(pinBound | pinReads):

@@ -92,6 +92,16 @@ var routeRemedies = []remedy{
 		scene{script: "BEGIN READ ONLY; SET work_mem = 999; " + aRead},
 		scene{script: "SET work_mem = 999; BEGIN READ ONLY; " + aRead},
 	},
+	{
+		routing.RepeatableRead, "balance.repeatable_read: balanced",
+		scene{weights: [3]int{1, 100, 100}, script: beginReport + "; " + aRead},
+		scene{weights: [3]int{1, 100, 100}, script: beginReport + "; " + aRead, balance: eventual + ", repeatable_read: balanced"},
+	},
+	{
+		routing.RepeatableRead, "/* pgproxy: standby */",
+		scene{weights: [3]int{1, 100, 100}, script: beginReport + "; " + aRead},
+		scene{weights: [3]int{1, 100, 100}, script: "/* pgproxy: standby */ " + beginReport + "; " + aRead},
+	},
 	{routing.AfterWrite, "commit first", scene{script: "BEGIN; DELETE FROM n; " + aRead}, scene{script: "BEGIN; DELETE FROM n; COMMIT; " + aRead}},
 	{
 		routing.SessionState, "ON COMMIT DROP",

@@ -62,7 +62,11 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 		w.Inner = false
 		return w
 	case v.Effects&lb.EffectBegin != 0 && v.Effects&lb.EffectReadOnly != 0:
-		return v.UnderIsolation(by.DefaultIsolation(), sql)
+		level := by.DefaultIsolation()
+		if r := d.cluster.Routing.Load(); level == "" && r != nil {
+			level = r.Isolation
+		}
+		return v.UnderIsolation(level, sql)
 	}
 	return v
 }
