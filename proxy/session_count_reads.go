@@ -2,13 +2,22 @@ package proxy
 
 import (
 	"cmp"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-var _ session.ReadCounter = (*sessionEnv)(nil)
+var (
+	_ session.ReadCounter     = (*sessionEnv)(nil)
+	_ session.ConflictCounter = (*sessionEnv)(nil)
+)
+
+// CountConflict implements session.ConflictCounter.
+func (e *sessionEnv) CountConflict(standby string) {
+	e.cluster.Conflicts.Note(standby, e.database.Name, time.Now())
+}
 
 // WhyPrimary implements session.ReadCounter.
 func (e *sessionEnv) WhyPrimary() routing.Reason {

@@ -166,8 +166,10 @@ func (u *Upstream) Notices() []string {
 	return slices.Concat(u.cluster.SchemaWatch.Notices(), u.cluster.PrepareObstacles(), u.cluster.Auth.Notices())
 }
 
-// Hints returns advice on how this member's clients could be served faster. It names databases and functions.
-func (u *Upstream) Hints() []string { return append(u.routingHints(), u.cluster.PrepareHints()...) }
+// Hints returns advice on how this member's clients could be served better. It names databases and functions.
+func (u *Upstream) Hints() []string {
+	return slices.Concat(u.cluster.Conflicts.Hints(time.Now()), u.routingHints(), u.cluster.PrepareHints())
+}
 
 // AuthQueryFault returns the server's error if no client can log in because the auth query is unusable, and ""
 // otherwise.

@@ -142,6 +142,10 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	switch {
 	case !unfinished:
 	case !repeatable: // the batches cannot run again, so report errors (rules 3 and 4)
+		if gone.conflict != nil {
+			l = *gone.conflict
+			x.noteConflict(gone)
+		}
 		x.failLostBatches(slot, gone, open, l)
 	default: // the batches are safe to run again (rule 2)
 		// A move restores the savepoints and setters without the client's help.
@@ -153,15 +157,15 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	return false
 }
 
-// lossError builds the errors that the client receives for a lost server connection.
-type lossError struct{ text string }
+// lossError builds the errors that the client receives for work that a server could not finish.
+type lossError struct{ text, detail string }
 
 // error returns the ErrorResponse for one batch. code is 08007 or 40001.
 func (l lossError) error(code string) []byte {
 	if code == pgerrcode.TransactionResolutionUnknown {
 		return proxyError(code, l.text+", the outcome of the statement is unknown")
 	}
-	return proxyError(code, l.text+", try again")
+	return pgwire.AppendError(nil, pgwire.SeverityError, code, "pgproxy: "+l.text+", try again", l.detail, "")
 }
 
 // lostBatch is a batch that a lost server did not complete.

@@ -250,6 +250,7 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	if slot == Primary && mayBeOutage(code) {
 		c.env.SuspectPrimary()
 	}
+	c.exchange.inspectConflict(s, code, body)
 	if isFatal(body) {
 		s.status = serverEnding
 		if slot == Standby || c.setupFailed(e, code) {

@@ -24,6 +24,8 @@ type server struct {
 	use              connUse
 	tx               byte // transaction status of the last ReadyForQuery
 
+	conflict *lossError // the recovery conflict with which a standby is ending the connection, or nil
+
 	responses     []pendingResponse // responses[head:] are pending, oldest first
 	head          int
 	clientPending int // number of pending responses that the client will see

@@ -30,6 +30,7 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 	// could raise it, so it does not show that the statement is unsuitable for standbys.
 	planChanged := string(pgwire.ErrorField(body, 'R')) == "RevalidateCachedQuery"
 	bound := x.boundToStandby()
+	conflict := isRecoveryConflict(code, body)
 	if e.purpose == purposeResume && x.standbyHasTx() && !x.replay.pending && !bound {
 		return errorRetried // the client's next statement would run outside its transaction
 	}
@@ -50,6 +51,9 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 			x.settings.pin(pinSettings)
 		}
 		if bound {
+			if conflict {
+				x.noteConflict(s)
+			}
 			return errorForwarded
 		}
 		s.dropToSync()
@@ -71,15 +75,18 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 		}
 		return errorRetried
 	}
-	// An error with a position field ('P') comes from the parser, so it is not specific to a standby.
-	if !recoveryError(code) || planChanged || pgwire.ErrorField(body, 'P') != nil {
+	// An error with a position field ('P') comes from the parser, so it is not specific to a standby, unless a
+	// conflict has ended the parser's wait for a lock.
+	if !recoveryError(code) || planChanged || pgwire.ErrorField(body, 'P') != nil && !conflict {
 		return errorForwarded // too late to run the batch on the primary, which would raise the same error anyway
 	}
 	if x.txOnStandby.open && !x.txOnStandby.mayWrite && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
 		return errorForwarded // the primary also raises this error in a read-only transaction
 	}
-	if code != pgerrcode.SerializationFailure && code != pgerrcode.DeadlockDetected {
-		// Unlike a recovery conflict, this error may recur on a standby every time, so make sure that the
+	if conflict {
+		x.noteConflict(s)
+	} else {
+		// This error may recur on a standby every time, so make sure that the
 		// client's retry runs on the primary. A retried read-only transaction normally moves there when it
 		// reaches the statement. If it would be unable to move, make it start on the primary.
 		x.replay.denyOnStandby(x.env)
@@ -87,10 +94,18 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 			x.env.NotePrimaryOnly(x.txOnStandby.first)
 		}
 	}
-	x.toClient(Standby, proxyError(pgerrcode.SerializationFailure, "a standby could not finish the statement ("+code+"), try again"))
+	x.toClient(Standby, standbyFailure(code, body).error(pgerrcode.SerializationFailure))
 	x.env.Failed(Standby, false)
 	x.skipAfterProxyError()
 	return errorHidden
+}
+
+// standbyFailure returns the text and detail for the client's error, given the standby's own ErrorResponse.
+func standbyFailure(code string, body []byte) lossError {
+	return lossError{
+		text:   "a standby could not finish the statement (" + code + ": " + string(pgwire.ErrorField(body, 'M')) + ")",
+		detail: string(pgwire.ErrorField(body, 'D')),
+	}
 }
 
 // recoveryError reports whether a standby may raise the SQLSTATE because it is in recovery, is shutting down

@@ -118,6 +118,7 @@ type Cluster struct {
 	Visibility         *consistency.VisibilityChecker
 	LateStandbys       consistency.LateStandbys
 	ReadMoves          consistency.MoveLimit
+	Conflicts          Conflicts
 
 	Statements       *session.Statements // prepared statements that sessions share in transaction mode
 	Plans            prepare.Plans       // statements that are slower when pool.prepare prepares them
