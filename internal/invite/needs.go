@@ -14,6 +14,7 @@ type Needs struct {
 	Libraries   []string          `json:"libraries,omitempty"`   // entries of shared_preload_libraries
 	Standbys    []string          `json:"standbys,omitempty"`    // IP addresses from which physical standbys stream
 	SyncNames   string            `json:"sync_names,omitempty"`  // synchronous_standby_names, unless pgproxy manages it
+	Feedback    bool              `json:"feedback,omitempty"`    // hot_standby_feedback is on
 	// Extensions has the names of the control file and the libraries of each installed extension.
 	Extensions map[string][]string `json:"extensions,omitempty"`
 	// Collations has the collations that are in use and have a version. A member of release 1.1.0 sends none.

@@ -71,6 +71,11 @@ func TestThreeCommands(t *testing.T) {
 	if out := h1.run("cd /; sudo -u postgres pgproxy check --servers"); strings.Contains(out, "warning") {
 		t.Errorf("the new cluster has warnings:\n%s", out)
 	}
+	for name, m := range c.hosts {
+		if got := m.sql("postgres", "SHOW hot_standby_feedback"); got != "on\n" {
+			t.Errorf("hot_standby_feedback on %s is %q, want on", name, got)
+		}
+	}
 	h1.updateNoRestart()
 	c.losePrimary()
 
@@ -199,10 +204,10 @@ func TestInitOnUsedServer(t *testing.T) {
 	m.server()
 	m.sql("postgres", `CREATE ROLE repl LOGIN PASSWORD 'old'; CREATE DATABASE "it's host=odd"; ALTER DATABASE app SET default_transaction_read_only = on;
 		ALTER SYSTEM SET wal_level = logical; ALTER SYSTEM SET max_wal_senders = 30; ALTER SYSTEM SET wal_log_hints = on;
-		ALTER SYSTEM SET listen_addresses = '*'; ALTER SYSTEM SET log_statement = 'all'`)
+		ALTER SYSTEM SET listen_addresses = '*'; ALTER SYSTEM SET log_statement = 'all'; ALTER SYSTEM SET hot_standby_feedback = off`)
 	m.run("printf 'host app app 10.77.0.11/32 scram-sha-256\\nhost all all all reject\\n' >>/etc/postgresql/15/main/pg_hba.conf; systemctl restart postgresql@15-main")
 	const (
-		kept       = "SELECT pg_postmaster_start_time(), current_setting('wal_level'), current_setting('max_wal_senders'), rolpassword FROM pg_authid WHERE rolname = 'repl'"
+		kept       = "SELECT pg_postmaster_start_time(), current_setting('wal_level'), current_setting('max_wal_senders'), current_setting('hot_standby_feedback'), rolpassword FROM pg_authid WHERE rolname = 'repl'"
 		initialize = "pgproxy init --replication-user standbys "
 		standby    = "/var/lib/postgresql/15/main/standby.signal"
 	)

@@ -18,6 +18,7 @@ const needsQuery = `SET search_path = pg_catalog; SET statement_timeout = 0;
 WITH spaces AS (SELECT pg_tablespace_location(oid) AS dir,
 	CASE WHEN pg_has_role('pg_read_all_stats', 'USAGE') THEN pg_tablespace_size(oid) ELSE 0 END AS bytes FROM pg_tablespace)
 SELECT json_build_object(
+	'feedback', current_setting('hot_standby_feedback')::bool,
 	'bytes', (SELECT sum(bytes) FROM spaces WHERE dir NOT LIKE '/%'),
 	'tablespaces', (SELECT json_object_agg(dir, bytes) FROM spaces WHERE dir LIKE '/%'),
 	'locales', ARRAY(SELECT datcollate::text FROM pg_database UNION SELECT datctype::text FROM pg_database

@@ -148,6 +148,7 @@ func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft
 		host.name, host.address, server.Version, server.DataDirectory)}
 	// The block rejects the new roles where an existing rule would admit them, so it precedes them.
 	plan.Add(clients, block, roles, c.triggerStep(server, found))
+	plan.Add(feedbackSteps(server, found)...)
 	plan.Add(settings...)
 	write := c.configStep(server.Owner, config, d.given.mode)
 	write.Details = append(write.Details, warnings...)

@@ -35,6 +35,8 @@ type serverState struct {
 	Streams    bool              `json:"streams"`     // the server is a standby and receives WAL
 	SenderHost string            `json:"sender_host"` // host from which a standby streams
 	SystemID   int64             `json:"system_id"`
+
+	FeedbackSet bool `json:"feedback_set"` // a file or the command line sets hot_standby_feedback
 }
 
 const serverStateQuery = `SELECT json_build_object(
@@ -42,6 +44,8 @@ const serverStateQuery = `SELECT json_build_object(
   'settings', (SELECT json_object_agg(name, setting) FROM pg_settings),
   'fixed', ARRAY(SELECT name FROM pg_settings WHERE source = 'command line'),
   'pending', ARRAY(SELECT name FROM pg_settings WHERE pending_restart),
+  'feedback_set', EXISTS (SELECT FROM pg_file_settings WHERE lower(name) = 'hot_standby_feedback')
+    OR EXISTS (SELECT FROM pg_settings WHERE name = 'hot_standby_feedback' AND source = 'command line'),
   'roles', (SELECT json_object_agg(rolname, coalesce(shobj_description(oid, 'pg_authid'), '')) FROM pg_roles),
   'md5_roles', ARRAY(SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1),
   'databases', ARRAY(SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate AND datname <> 'template1' AND datconnlimit <> -2 ORDER BY 1),

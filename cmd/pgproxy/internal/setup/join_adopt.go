@@ -143,6 +143,9 @@ func (j *joining) adoptionSteps(ctx context.Context, p *invite.Preview) ([]Step,
 		rules.Details = []string{"copy pgproxy's block from the primary to the top of " + file, membersNote}
 	}
 	rules.Details = slices.Concat(rules.Details, j.adopted.exposureNotes(), ruleDifferences(j.adopted.rules, p.HBARules))
+	if p.Needs.Feedback {
+		settings = append(feedbackSteps(s, j.adopted.found), settings...)
+	}
 	return slices.Concat([]Step{rules}, settings, []Step{s.HandOver(j.blockFile(p))}), nil
 }
 
