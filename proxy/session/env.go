@@ -78,8 +78,8 @@ type Env interface {
 	// CloseIdle closes the pool's idle connections. It is called before a statement, such as DROP DATABASE,
 	// that fails while other connections to a database exist.
 	CloseIdle(slot Slot)
-	// NoteWrites is called when statements that may write have completed. tables lists the tables whose
-	// changes are now visible to other sessions.
+	// NoteWrites is called when statements that may write have completed, and for a notification. tables lists the
+	// tables whose changes are now visible to other sessions.
 	NoteWrites(tables []lb.Tables)
 	// ClockOff reports whether the standby's clock is skewed. Statements that depend on the current time are
 	// not sent to such a standby.

@@ -66,9 +66,14 @@ func (pl *router) answeredLast(s *server) bool { return pl.readPosition.answered
 // waitForSample sets whether the queued messages are waiting for a WAL position sample.
 func (pl *router) waitForSample(on bool) { pl.readPosition.waiting = on }
 
+// allTables is the argument of Env.NoteWrites for a write to unknown tables. It must not be modified.
+var allTables = []lb.Tables{{}}
+
 // noteNotification advances the read position after a notification from the primary, because the client may
-// want to read the change that it announces.
+// want to read the change that it announces. The client may do so on another connection, and the sender may have
+// bypassed this member, so the notification also counts as a write to all tables.
 func (pl *router) noteNotification() {
+	pl.env.NoteWrites(allTables)
 	pl.readPosition.notified = true
 	pl.noteResponse(Primary)
 }
