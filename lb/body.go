@@ -86,17 +86,17 @@ func (b *body) keyword(i int) {
 	}
 	switch b.ts[i].text {
 	case "insert", "merge", "delete", "truncate", "copy", "lock", "notify":
-		b.u.facts |= factSideEffects | factPrimary
+		b.u.facts |= factSideEffects | factPrimary | factVisibleWrite
 	case "into":
 		if b.language == "sql" && !prev.is("insert") && !prev.is("merge") { // SELECT INTO creates a table
 			b.u.facts |= factsUnknown | factDDL
 		}
 	case "update":
 		b.inSetClauseCommand = b.inSetClauseCommand || !prev.is("for") && !prev.is("key")
-		b.u.facts |= factSideEffects | factPrimary
+		b.u.facts |= factSideEffects | factPrimary | factVisibleWrite
 	case "for":
 		if next.is("share") || next.is("no") || next.is("key") {
-			b.u.facts |= factSideEffects | factPrimary
+			b.u.facts |= factSideEffects | factPrimary | factVisibleWrite
 		}
 	case "set":
 		if !b.inSetClauseCommand && !prev.is("delete") {
@@ -145,7 +145,7 @@ func (b *body) command(i int) {
 			return
 		}
 		b.inSetClauseCommand = true
-		b.u.facts |= factsUnknown | factDDL
+		b.u.facts |= factsUnknown | factDDL | factVisibleWrite
 		if b.ts[i:b.statementEnd(i)].definesShared() {
 			b.u.facts |= factShared
 		}

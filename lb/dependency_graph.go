@@ -145,7 +145,7 @@ func (g *graph) follow(from []int32, overrideOf func(name string) override) walk
 			case overrideSession:
 				v.mask &^= factsOfSession
 			case overrideWrite:
-				f |= factPrimary | factSideEffects
+				f |= factPrimary | factSideEffects | factVisibleWrite
 			case overrideNone:
 			}
 		}

@@ -76,6 +76,9 @@ const (
 	factCustomSetting
 	// factSets means that the code may change a setting, at least until the end of the transaction.
 	factSets
+	// factVisibleWrite means that the code has a command or call that writes or locks. Unlike factSideEffects, it is never
+	// assumed for unknown code. It affects only Verdict.Reason.
+	factVisibleWrite
 )
 
 // factsOfSession are the facts about session state that outlasts the transaction. They are ignored for

@@ -58,6 +58,9 @@ func builtinFacts(name string, volatile bool) facts {
 	if effects&(EffectSessionLock|EffectUnpin) != 0 {
 		f |= factAsks | factPins | factUnproven
 	}
+	if writesInReadOnly[name] {
+		f |= factVisibleWrite
+	}
 	if clockFunctions[name] {
 		f |= factClock
 	}

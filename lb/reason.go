@@ -32,6 +32,8 @@ func (p *classification) countedAs(st statement) routing.Reason {
 		return routing.Lock
 	case p.unknown:
 		return routing.Catalog
+	case !p.quiet && (len(p.writes) > 0 || p.facts&(factVisibleWrite|factNextval) != 0):
+		return routing.None
 	case p.quiet || system:
 		return routing.ServerSpecific
 	}
