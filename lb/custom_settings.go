@@ -43,6 +43,7 @@ func (c *Classifier) addConditions(v *Verdict, cat *Catalog, fingerprint []byte)
 	if !met.Read {
 		return
 	}
+	met.ReadsSetting = v.ReadsSetting
 	v.Conditions = &Conditions{Settings: met.settingsRead, InText: inText, Met: &met}
 	unmet := *v
 	v.Conditions.Unmet, met.Conditions, met.Summary = &unmet, v.Conditions, v.Summary
@@ -119,6 +120,6 @@ func treeSettingRead(oid uint32, text string, i int) (read SettingRead, ok bool)
 // read_functions and write_functions apply to it.
 func (b *graphBuilder) addSettingRead(n int32, read SettingRead, why string) {
 	call := b.addNode(currentSetting)
-	b.nodes[call].facts, b.nodes[call].why, b.nodes[call].settingRead = factSetting|factCustomSetting, why+": function "+currentSetting, &read
+	b.nodes[call].facts, b.nodes[call].why, b.nodes[call].settingRead = factSetting|factCustomSetting|factCurrentSetting, why+": function "+currentSetting, &read
 	b.addEdge(n, call)
 }

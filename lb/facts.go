@@ -79,6 +79,8 @@ const (
 	// factVisibleWrite means that the code has a command or call that writes or locks. Unlike factSideEffects, it is never
 	// assumed for unknown code. It affects only Verdict.Reason.
 	factVisibleWrite
+	// factCurrentSetting means that the code calls current_setting, with any name.
+	factCurrentSetting
 )
 
 // factsOfSession are the facts about session state that outlasts the transaction. They are ignored for

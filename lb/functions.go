@@ -68,6 +68,8 @@ func builtinFacts(name string, volatile bool) facts {
 		f |= factSetting
 	}
 	switch name {
+	case currentSetting:
+		f |= factCurrentSetting
 	case "nextval", "setval":
 		f |= factNextval | factAnySequence
 	case "currval", "lastval":

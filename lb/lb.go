@@ -156,6 +156,9 @@ type Verdict struct {
 	MovesMeaning bool
 	// SetsIndirectly is true if code that the query calls may change any setting, for the rest of the transaction or longer.
 	SetsIndirectly bool
+	// ReadsSetting is true if the query calls current_setting, for example through a policy. The planner estimates with the
+	// setting's current value, so a plan for one tenant can be far too slow for another.
+	ReadsSetting bool
 	// Clock is true if the result may depend on the server's clock.
 	Clock bool
 	// Folds is true if the query may call a function that is declared IMMUTABLE although it reads a table,

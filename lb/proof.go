@@ -129,7 +129,7 @@ func (v *Verdict) conclude(p *proof) {
 	v.Clock, v.Folds, v.NeedsTx = f&factClock != 0, f&factFolds != 0, f&factNeedsTx != 0
 	v.OtherPath, v.MovesPath = f&factOwnPath != 0, f&factMovesPath != 0
 	v.MovesMeaning, v.SetsIndirectly = f&factMovesMeaning != 0, f&factSets != 0
-	v.settingsRead = compactReads(p.settingsRead)
+	v.ReadsSetting, v.settingsRead = f&factCurrentSetting != 0, compactReads(p.settingsRead)
 	v.Writes.Shared = f&factShared != 0
 	if !p.complete || v.Unknown {
 		return

@@ -132,7 +132,7 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	Ineligible: {
 		"ineligible", "the statement, its batch or the session's state does not meet the conditions of pool.prepare",
-		"let the driver prepare the statement; a read that depends on a custom setting needs a parameter",
+		"let the driver prepare the statement; pool.prepare leaves out reads that call current_setting, because all tenants would get one plan",
 	},
 	PrepareOff: {"off", "pool.prepare does not apply to the session", "set pool.mode: transaction and add a rule to pool.prepare"},
 	SchemaUnknown: {
@@ -148,7 +148,7 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 		"keep only constant tags in comments and omit those such as traceparent, or accept that these reads are not prepared",
 	},
 	PlanTrial: {
-		"plan_trial", "a prepared read was unusually slow, so pgproxy compared the statement with and without preparation",
+		"plan_trial", "a prepared read was slow, so pgproxy compared the statement with and without preparation",
 		"no change is needed, because the comparison ends by itself",
 	},
 	SlowPlan: {

@@ -125,9 +125,6 @@ func (c *Core) prepareRead(base []byte) *autoStatement {
 	if !st.isPlainRead() || !c.exchange.atRest() && !c.exchange.atRestWithTenant() {
 		return nil
 	}
-	if st.verdict.Conditions != nil && c.input.batch.servesOneTenant(st.verdict, c.input.boundParameters(base)) {
-		return nil
-	}
 	if mode == PrepareSample {
 		p.NoteRead(st.checksum(terms), RunSampled)
 		return nil

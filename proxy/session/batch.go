@@ -15,7 +15,6 @@ type batch struct {
 	queriesPrepared bool           // the batch may read pg_prepared_statements
 	leavesState     bool           // a message already sent may change session state
 	setterRefused   routing.Reason // why a standby may not run the batch's setter
-	lacksParameter  bool           // see servesOneTenant
 	// startSeq is the sequence number of the last change to the session's prepared statements before this
 	// batch.
 	startSeq uint64

@@ -139,7 +139,7 @@ func (n *statements) retainParse(st *statement, b []byte) {
 		return
 	}
 	if n.store != nil && st.name != "" && st.verdict.Show == "" && !st.verdict.WaitsForLSN {
-		if st.shared = n.store.get(b, n.parseKey); st.shared != nil {
+		if st.shared = n.store.get(b, n.settings.sessionParseKey(), n.settings.tenantKey(st.verdict)); st.shared != nil {
 			st.parse, st.version = st.shared.parse, st.shared.version
 			return
 		}

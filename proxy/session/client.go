@@ -142,7 +142,7 @@ func (c *Core) classifyNext(b []byte) bool {
 
 // classify decodes a client message and determines its effect on the session.
 func (c *Core) classify(typ byte, b []byte) message {
-	c.statements.setParseContext(c.exchange.batchSharing().Schema, c.settings.sessionParseKey())
+	c.statements.setSchema(c.exchange.batchSharing().Schema)
 	m := c.statements.classify(typ, b, typ == pgwire.Parse && c.exchange.holdsNoMessages())
 	switch v := m.statementVerdict(); {
 	case v == nil:

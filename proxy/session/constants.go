@@ -51,7 +51,7 @@ func (c *Core) prepareQuery(base []byte) *autoStatement {
 		return nil
 	}
 	m := &c.input.queued[0]
-	if !isPlainRead(m.verdict) || m.n != len(base) || m.n > maxPlainRead || !c.exchange.atRest() && !c.exchange.atRestWithTenant() ||
+	if !isPlainRead(m.verdict) || m.verdict.ReadsSetting || m.n != len(base) || m.n > maxPlainRead || !c.exchange.atRest() && !c.exchange.atRestWithTenant() ||
 		c.exchange.conn(c.input.batch.slot).input != inputMessages {
 		return nil
 	}
@@ -60,7 +60,7 @@ func (c *Core) prepareQuery(base []byte) *autoStatement {
 	}
 	q, sql := c.buffers.query, m.sqlText(base)
 	p, ok := c.env.(Preparation)
-	if !ok || m.n != pgwire.HeaderLen+len(sql)+1 || !replacer.FindParameters(sql, &q.found) || c.input.batch.servesOneTenant(m.verdict, len(q.found.List)) {
+	if !ok || m.n != pgwire.HeaderLen+len(sql)+1 || !replacer.FindParameters(sql, &q.found) {
 		return nil
 	}
 	q.st.parse = appendParameterizedParse(q.st.parse[:0], sql, q.found.List)

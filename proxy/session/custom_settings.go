@@ -93,17 +93,10 @@ func (x *exchange) hasSet(name string) bool {
 }
 
 // atRestWithTenant is atRest for a transaction that may write and has changed only custom settings on its standby. A
-// plan does not contain their values. A prepared read may fail there, because the move to the primary hides the error.
+// plain read does not use their values. A prepared read may fail there, because the move to the primary hides the error.
 func (x *exchange) atRestWithTenant() bool {
 	r, l := &x.txOnStandby, &x.replay
 	return r.sets && r.mayWrite && !r.failed && !r.deferred && x.input.batch.slot == Standby && x.busy() == None && !x.settings.pinned(pinReads) &&
 		l.done == len(l.messages) && x.replayComplete() && !x.input.batch.large && !x.tooLarge(x.input.queuedLen) &&
 		!slices.ContainsFunc(l.answered(), changesBuiltin)
-}
-
-// servesOneTenant reports whether a read with the verdict v and this many parameters must stay unprepared. PostgreSQL
-// plans a statement without parameters only once, so the estimates for the first tenant would apply to all others.
-func (b *batch) servesOneTenant(v *lb.Verdict, parameters int) bool {
-	b.lacksParameter = v.Conditions != nil && v.Read && parameters == 0
-	return b.lacksParameter
 }

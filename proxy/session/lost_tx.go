@@ -71,7 +71,7 @@ func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 	taken := typ == pgwire.Sync || typ == pgwire.Flush
 	switch {
 	case l.state == lostTxFailed:
-		x.statements.setParseContext(x.sharing.Schema, x.settings.sessionParseKey())
+		x.statements.setSchema(x.sharing.Schema)
 		taken = x.answerInFailedTx(typ, b)
 	case typ != pgwire.Flush:
 		if l.state = lostTxNone; taken {

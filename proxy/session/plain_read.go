@@ -15,6 +15,7 @@ import (
 //     atRestWithTenant describes the one exception.
 //  3. The statement is proven to change nothing, so it may run twice. It does not use the clock, because Parse
 //     turns 'now' into a constant. It calls no function whose result a plan would keep (lb.Verdict.Folds).
+//  4. The statement reads no setting, because the plan for one tenant would serve all others (lb.Verdict.ReadsSetting).
 
 // The only Describe and Execute messages that a plain read can have.
 const (
@@ -53,25 +54,15 @@ func (in *input) hasPlainShape(base []byte) bool {
 	return len(rest) == 2 && string(rest[0].bytes(base)) == executeUnnamedPortal && rest[1].typ == pgwire.Sync && rest[1].n == pgwire.HeaderLen
 }
 
-// boundParameters returns the number of parameters of a queue for which hasPlainShape is true.
-func (in *input) boundParameters(base []byte) int {
-	bind := &in.queued[0]
-	if bind.typ == pgwire.Parse {
-		bind = &in.queued[1]
-	}
-	n, _ := bindParameters(bind.bytes(base)[pgwire.HeaderLen:])
-	return n
-}
-
 // atRest reports whether the exchange meets condition 2, and can keep the queued messages for a second try.
 func (x *exchange) atRest() bool {
 	return x.busy() == None && x.outsideServerTx() && !x.txOnStandby.open && !x.inLostTx() && !x.settings.pinned(pinReads) &&
 		len(x.replay.messages) == 0 && x.replayComplete() && !x.input.batch.large && !x.tooLarge(x.input.queuedLen)
 }
 
-// isPlainRead reports whether the statement meets condition 3 and is short enough.
+// isPlainRead reports whether the statement meets conditions 3 and 4 and is short enough.
 func (st *statement) isPlainRead() bool {
-	return isPlainRead(st.verdict) && st.parse != nil && len(st.parse) <= maxPlainRead
+	return isPlainRead(st.verdict) && !st.verdict.ReadsSetting && st.parse != nil && len(st.parse) <= maxPlainRead
 }
 
 // isPlainRead reports whether a statement with the verdict v meets condition 3.

@@ -8,7 +8,7 @@ import (
 // TestPreparerMakesRoom checks that a full connection closes its least recently used statement to prepare a
 // missing one.
 func TestPreparerMakesRoom(t *testing.T) {
-	own := &statements{env: newPlay(t).env}
+	own := &statements{env: newPlay(t).env, settings: new(settings)}
 	own.setStore(NewStatements(), 1)
 	var out Output
 	p := preparer{statements: own, s: &server{slot: Primary, status: serverReady, out: &out}}

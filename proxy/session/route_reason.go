@@ -206,6 +206,8 @@ func (pl *router) preparation(m *message, v *lb.Verdict, prepared bool) routing.
 		return routing.ByProxy
 	case m.typ == pgwire.Bind && m.name != "", v.Effects == lb.EffectExecute:
 		return routing.ByClient
+	case v.ReadsSetting:
+		return routing.Ineligible
 	case pl.exchange.outsideServerTx(), pl.exchange.atRestWithTenant():
 	case pl.cause.reason != routing.Transaction || !isIndependentRead(v):
 		return routing.InTransaction
@@ -217,7 +219,7 @@ func (pl *router) preparation(m *message, v *lb.Verdict, prepared bool) routing.
 	switch {
 	case v.Unknown:
 		return routing.SchemaUnknown
-	case pl.settings.pinned(pinReads), pl.input.batch.lacksParameter:
+	case pl.settings.pinned(pinReads):
 		return routing.Ineligible
 	case m.typ == pgwire.Query && isPlainRead(v):
 		return routing.SimpleQuery

@@ -272,6 +272,21 @@ func (own *settings) planKey() []byte {
 	return own.plan
 }
 
+// tenantKey returns the joined SQL of the session's custom settings if a statement with the verdict v may read them, and
+// "" otherwise. Sessions with different keys must not share the statement, because they would share its plan.
+func (own *settings) tenantKey(v *lb.Verdict) string {
+	if !v.ReadsSetting {
+		return ""
+	}
+	var custom []string
+	for _, e := range own.entries {
+		if slices.ContainsFunc(e.names, func(name string) bool { return strings.Contains(name, ".") }) {
+			custom = append(custom, e.sql)
+		}
+	}
+	return strings.Join(custom, keySeparator)
+}
+
 // findSavepoint returns the index of the savepoint that a statement names, or -1 if it cannot be determined.
 func (own *settings) findSavepoint(v *lb.Verdict, what lb.Savepoint) int {
 	if v == nil || v.Savepoint != what || own.unknownSavepoints {

@@ -80,16 +80,17 @@ const versionBlock = 1024
 func (ss *Statements) nextBlock() uint64 { return ss.last.Add(versionBlock) - versionBlock + 1 }
 
 // get returns the shared statement for a complete Parse message, creating it if necessary. settings
-// identifies the session's settings that affect parsing. The statement's parameter types and columns come
-// from an earlier Parse and may be out of date after a schema change; learn corrects them.
-func (ss *Statements) get(parse []byte, settings string) *sharedStatement {
+// identifies the session's settings that affect parsing, and tenant those that affect only the plan (settings.tenantKey).
+// The statement's parameter types and columns come from an earlier Parse and may be out of date after a schema change;
+// learn corrects them.
+func (ss *Statements) get(parse []byte, settings, tenant string) *sharedStatement {
 	_, rest, ok := pgwire.CString(parse[pgwire.HeaderLen:])
 	if !ok {
 		return nil
 	}
 	h := sha256.New()
-	h.Write(binary.BigEndian.AppendUint32(nil, uint32(len(settings))))
-	h.Write([]byte(settings))
+	h.Write(binary.BigEndian.AppendUint64(nil, uint64(len(settings))<<32|uint64(len(tenant))))
+	h.Write([]byte(settings + tenant))
 	h.Write(rest)
 	key := statementKey(h.Sum(nil))
 	ss.mu.Lock()

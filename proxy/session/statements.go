@@ -113,8 +113,8 @@ func (st *statement) executed() *lb.Verdict {
 // statements holds the session's prepared statements by name, and the unconfirmed changes to them.
 type statements struct {
 	env      Env
+	settings *settings
 	schema   uint64      // current schema version, recorded in newly classified statements
-	parseKey string      // identifies the session's current settings that affect parsing
 	store    *Statements // statements shared in transaction mode; nil in session mode
 	perConn  int32       // maximum number of shared statements per server connection
 	// versionsLeft is the number of statement versions (see statement.version) that the session has reserved
@@ -408,11 +408,8 @@ func (n *statements) setStore(store *Statements, perConn int) {
 // hasStore reports whether the session shares its prepared statements, which it does in transaction mode.
 func (n *statements) hasStore() bool { return n.store != nil }
 
-// setParseContext sets the context in which the client's next statements are parsed: the schema version, and
-// the key that identifies the settings that affect parsing.
-func (n *statements) setParseContext(schema uint64, settings string) {
-	n.schema, n.parseKey = schema, settings
-}
+// setSchema sets the schema version under which the client's next statements are parsed.
+func (n *statements) setSchema(schema uint64) { n.schema = schema }
 
 // beginBatch is called before the first message of a batch is classified. It returns the sequence number of
 // the last change to the session's prepared statements.
@@ -443,7 +440,7 @@ func (n *statements) pendingParse(st *statement) bool {
 
 // sharedAs returns a shared statement for a complete Parse message that the core generated.
 func (n *statements) sharedAs(parse []byte, v *lb.Verdict) *statement {
-	s := n.store.get(parse, n.parseKey)
+	s := n.store.get(parse, n.settings.sessionParseKey(), "")
 	return &statement{verdict: v, shared: s, parse: s.parse, version: s.version}
 }
 

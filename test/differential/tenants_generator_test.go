@@ -78,6 +78,8 @@ func (g *tenantGenerator) transaction() (steps []step) {
 func (g *tenantGenerator) move() []step {
 	savepoint := g.pick("a", "a", "b")
 	switch n := g.IntN(40); {
+	case n < 3: // pool.prepare applies only to a read that does not depend on the tenant
+		return []step{g.inAnyWay("SELECT name FROM east.offices WHERE name <> 'north'")}
 	case n < 17:
 		return []step{g.read()}
 	case n < 23:

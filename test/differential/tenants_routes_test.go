@@ -83,13 +83,16 @@ func TestTenantRoutes(t *testing.T) {
 		}
 	})
 
-	t.Run("node-postgres is prepared on a standby", func(t *testing.T) {
-		for sql, want := range map[string]int{"SELECT id FROM tasks WHERE id < $1": 1, "SELECT id FROM tasks WHERE id < 100": 0} {
+	t.Run("only reads that ignore the tenant are prepared", func(t *testing.T) {
+		for sql, want := range map[string]int{"SELECT id FROM tasks WHERE id < $1": 0, "SELECT id FROM tasks WHERE id < 100": 0, "SELECT $1::int": 1} {
 			read := step{verb: once, sql: sql, args: []string{"100"}[:strings.Count(sql, "$")]}
 			steps := []step{{sql: "BEGIN"}, {verb: once, sql: "SELECT set_config('app.tenant', $1, true)", args: []string{"7"}}, read, {sql: "COMMIT"}}
 			c, _ := s.awaitStandby(t, steps)
 			for tenant := range 10 {
 				steps[1].args[0] = fmt.Sprint(tenant)
+				if want > 0 {
+					read.args[0] = fmt.Sprint(tenant)
+				}
 				before := s.proxy.PrepareReads(t, "prepared")
 				got, onStandby := c.route(t, steps)
 				if n := s.proxy.PrepareReads(t, "prepared") - before; n != want || !onStandby || !strings.Contains(got, fmt.Sprintf("\n(%d) SELECT 1 in UTC\nCOMMIT", tenant)) {

@@ -42,7 +42,7 @@ const (
 
 	aRead      = "TABLE fixed"
 	setTenant  = "SELECT set_config('app.tenant', '1', true)"
-	tenantRead = "SELECT * FROM tasks WHERE tenant <> $1"
+	commonRead = "SELECT * FROM fixed WHERE v <> $1"
 	eventual   = "consistency: eventual, transactions: primary"
 	untilWrite = "consistency: eventual, transactions: until_write"
 	ownWrites  = "transactions: primary, max_lag: 1h"
@@ -210,8 +210,8 @@ var preparationRemedies = []remedy{
 	},
 	{
 		routing.InTransaction, "let the driver prepare",
-		scene{way: extended, script: "BEGIN; SELECT set_config('app.tenant', '1', true); TABLE tasks"},
-		scene{way: prepared, script: "BEGIN; SELECT set_config('app.tenant', '1', true); TABLE tasks"},
+		scene{way: extended, script: "BEGIN; DELETE FROM n; " + aRead},
+		scene{way: prepared, script: "BEGIN; DELETE FROM n; " + aRead},
 	},
 	{
 		routing.InTransaction, "until_write with a plain BEGIN",
@@ -225,18 +225,18 @@ var preparationRemedies = []remedy{
 	},
 	{
 		routing.InTransaction, "change of a built-in setting",
-		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; SET LOCAL work_mem = 999; " + tenantRead, parameter: "2"},
-		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; " + tenantRead, parameter: "2"},
+		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; SET LOCAL work_mem = 999; " + commonRead, parameter: "2"},
+		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; " + commonRead, parameter: "2"},
 	},
 	{
 		routing.InTransaction, "must run on a standby",
-		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; " + tenantRead, parameter: "2", weights: [3]int{1, 0, 0}},
-		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; " + tenantRead, parameter: "2"},
+		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; " + commonRead, parameter: "2", weights: [3]int{1, 0, 0}},
+		scene{balance: untilWrite, pool: parameters, script: "BEGIN; " + setTenant + "; " + commonRead, parameter: "2"},
 	},
 	{
-		routing.Ineligible, "needs a parameter",
+		routing.Ineligible, "reads that call current_setting",
 		scene{pool: parameters, way: extended, script: "SET app.tenant = 1; TABLE tasks"},
-		scene{pool: parameters, script: "SET app.tenant = 1; " + tenantRead, parameter: "2"},
+		scene{pool: parameters, way: prepared, script: "SET app.tenant = 1; TABLE tasks"},
 	},
 	{
 		routing.Ineligible, "let the driver prepare",

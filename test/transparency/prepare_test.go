@@ -159,7 +159,7 @@ func blockedRead(p *pair, w *wire, cancel bool) string {
 func testSettings(p *pair) {
 	p.alter(`RESET ROLE; CREATE ROLE tenant; GRANT tenant TO app; CREATE SCHEMA tenant AUTHORIZATION tenant;
 		CREATE TABLE tenant.goods AS SELECT 'own' AS id; GRANT SELECT ON tenant.goods TO tenant; SET ROLE app`)
-	const literal = "SELECT extract(epoch FROM '01/02/2020'::timestamptz), current_setting('app.tenant', true) FROM goods WHERE id = $1"
+	const literal = "SELECT extract(epoch FROM '01/02/2020'::timestamptz) FROM goods WHERE id = $1"
 	for _, set := range []string{"app.tenant = 1", "app.tenant = 2", "TimeZone = 'Asia/Tokyo'", "DateStyle = 'ISO, DMY'", "ROLE tenant", "ROLE NONE"} {
 		p.same(simple("SET " + set))
 		p.prepared(read(literal, "1"))

@@ -14,7 +14,8 @@ import (
 //  1. A read is much slower than another if it takes more than four times as long plus 2 ms. A read that has timed out
 //     or was canceled took forever.
 //  2. A prepared read starts a trial of its statement if it took forever, or was much slower than the median of the first
-//     five executions on its connection.
+//     five executions on its connection. It also does if both it and that median exceed 10 ms, because those five may
+//     have had values that are slow under any plan, such as the ID of a large tenant.
 //  3. A trial times pairs of reads, one read at a time and in random order: one prepared and one as sent. The much
 //     slower side loses. Other reads run as sent, except the first five on a connection.
 //  4. A loss as sent clears the statement's losses and fallbacks. That loss, or 20 draws in a row, ends the trial, and no
@@ -26,6 +27,7 @@ import (
 const (
 	slowerFactor = 4
 	slowerMargin = 2 * time.Millisecond
+	longRead     = 10 * time.Millisecond
 	forever      = time.Duration(1 << 60) // can be multiplied by slowerFactor
 
 	maxDraws   = 20
@@ -142,7 +144,7 @@ func (p *Plans) End(m Timing, now int64, timedOut bool) {
 		m.first.add(took)
 	case m.trial != nil:
 		m.trial.end(m.turn, took, now)
-	case m.usual != 0 && (timedOut || muchSlower(took, m.usual)):
+	case m.usual != 0 && (timedOut || muchSlower(took, m.usual) || min(took, m.usual) > longRead):
 		p.findOrAdd(m.key).start(now)
 	}
 }

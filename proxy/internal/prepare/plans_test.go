@@ -117,6 +117,19 @@ func TestMixedWorkloadFallsBack(t *testing.T) {
 	}
 }
 
+// TestLargeTenantFirstFallsBack has a large tenant that sends the first reads on the connection, and half of the rest.
+func TestLargeTenantFirstFallsBack(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	w := newWorkload(1, nil)
+	w.cost = func(generic bool) time.Duration {
+		if generic || !w.conns[0].first.complete() || r.IntN(2) == 0 {
+			return slow
+		}
+		return fast
+	}
+	w.untilFallback(t)
+}
+
 // TestTimeoutNeedsNoBaseline has a statement whose first executions time out too, as with force_generic_plan.
 func TestTimeoutNeedsNoBaseline(t *testing.T) {
 	var p Plans
@@ -159,7 +172,7 @@ func TestRepairedPlanIsPreparedAgain(t *testing.T) {
 }
 
 func TestSteadyReadsHaveNoTrial(t *testing.T) {
-	for _, took := range []time.Duration{fast, slow} {
+	for _, took := range []time.Duration{fast, longRead} {
 		w := newWorkload(4, func(bool) time.Duration { return took })
 		for range 10_000 {
 			w.read(0)
