@@ -41,7 +41,7 @@ part-epoll-races: deps-test $(TOOLS)/epoll
 part-variants: deps-test test-epoll test-tuned
 
 part-random: build deps-test
-	$(GOTEST) -timeout 30m ./test/differential -run TestRandom -random 5m -seed 0 -restarts
+	$(GOTEST) -timeout 30m ./test/differential -run TestRandom -random 200s -seed 0 -restarts
 
 # Each schedule has one goroutine, and the simulation runs fewer schedules under the race detector.
 part-simulation:

@@ -10,6 +10,9 @@
 // repeats a script, and -random 1h runs for an hour. TestScripts replays the failures that were found this
 // way. The tuned modes switch on pool.prepare and balance.transactions: until_write.
 //
+// The monitor role is never a superuser. In the newcomer modes of these three tests, the database also lacks the event
+// trigger, like one that was created after pgproxy init.
+//
 // TestTenants runs random transactions with setters, reads, savepoints, errors and writes for fifty concurrent clients,
 // while standbys are killed. Its direct sessions use a copy of the database. -seed and -random apply to it too.
 //

@@ -17,7 +17,7 @@ const (
 	executes             // Bind and Execute of a named statement
 	batches              // the statements between semicolons as one batch of the extended protocol
 	leaves               // the client disconnects, and reconnects at its next step
-	migrates             // DDL on a direct connection
+	migrates             // DDL on a connection of its own
 	restarts             // restart of the primary while no statement is running
 )
 

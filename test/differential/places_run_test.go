@@ -48,6 +48,7 @@ type mode struct {
 	shares   bool // connected clients share server connections
 	kept     bool // with one shared connection, selects the rows that pin or those that do not
 	long     bool // skipped with -short, because another mode covers it
+	newcomer bool // the database has no event trigger
 	schedule []turn
 }
 
@@ -120,6 +121,8 @@ var modes = []mode{
 	{name: "transaction mode with a standby", pool: "mode: transaction, size: 2", size: 2, reads: 1, shares: true, schedule: inTurns},
 	{name: "session mode", pool: "mode: session, size: 1", size: 1, long: true, schedule: oneByOne},
 	{name: "session mode with a standby", pool: "mode: session, size: 1", size: 1, reads: 1, long: true, schedule: oneByOne},
+	{name: "session mode of a newcomer", pool: "mode: session, size: 1", size: 1, reads: 1, long: true, newcomer: true, schedule: oneByOne},
+	{name: "transaction mode of a newcomer", pool: "mode: transaction, size: 2", size: 2, reads: 1, shares: true, long: true, newcomer: true, schedule: inTurns},
 }
 
 // tries reports whether row r is tested in mode m. If clients share a single connection, a row that pins it
@@ -153,6 +156,9 @@ func TestPlaces(t *testing.T) {
 	for i, m := range modes {
 		t.Run(m.name, func(t *testing.T) {
 			database := copyDatabase(t, cluster.Primary(), fmt.Sprintf("mode%d", i))
+			if m.newcomer {
+				must(t, cluster.Primary().Exec(t.Context(), database, "DROP EVENT TRIGGER pgproxy_ddl, pgproxy_drop; DROP SCHEMA pgproxy CASCADE"))
+			}
 			p := proxytest.StartWith(t, program, cluster, proxytest.Options{
 				Weights: map[string]int{"h1": 1 - m.reads, "h2": m.reads}, Balance: "mode: statement",
 				Sections: fmt.Sprintf("pool: {%s, wait: %v, idle: 5s}\n", m.pool, m.wait()),

@@ -43,15 +43,17 @@ func TestRandom(t *testing.T) {
 	transactionMode := fmt.Sprintf("mode: transaction, size: %d", actors+1)
 	for _, m := range []struct {
 		name, pool string
-		tuned      bool
+		kind       stageKind
 	}{
-		{"transaction mode", transactionMode, false},
-		{"session mode", "mode: session", false},
-		{"transaction mode, tuned", transactionMode, true},
-		{"session mode, tuned", "mode: session", true},
+		{"transaction mode", transactionMode, plainStage},
+		{"session mode", "mode: session", plainStage},
+		{"transaction mode, tuned", transactionMode, tunedStage},
+		{"session mode, tuned", "mode: session", tunedStage},
+		{"transaction mode, newcomer", transactionMode, newcomerStage},
+		{"session mode, newcomer", "mode: session", newcomerStage},
 	} {
 		t.Run(m.name, func(t *testing.T) {
-			s := newStage(t, m.pool, m.tuned)
+			s := newStage(t, m.pool, m.kind)
 			steps, n := 0, first
 			defer func() { t.Logf("%d steps from seed %d to %d", steps, first, n) }()
 			kinds := make(map[string]bool) // kinds of failure reported so far
@@ -60,7 +62,7 @@ func TestRandom(t *testing.T) {
 				more = func(uint64) bool { return time.Now().Before(end) }
 			}
 			for ; more(n) && len(kinds) < *enough; n++ {
-				g := generator{Rand: rand.New(rand.NewPCG(n, 0)), clients: actors, restart: *restarting, tuned: s.proxy.Tuned}
+				g := generator{Rand: rand.New(rand.NewPCG(n, 0)), clients: actors, restart: *restarting && s.watched, tuned: s.proxy.Tuned}
 				script := g.script(*length)
 				steps += len(script)
 				at, why := s.differs(t, script)
@@ -74,7 +76,7 @@ func TestRandom(t *testing.T) {
 					t.Errorf("seed %d: %s", n, why)
 				}
 			}
-			if m.tuned {
+			if m.kind == tunedStage {
 				s.checkTuningUsed(t, strings.Contains(m.pool, "transaction"))
 			}
 		})
@@ -105,10 +107,21 @@ type stage struct {
 	proxy   *proxytest.Proxy
 	// operator is a client of pgproxy's operator API, used to inspect sessions.
 	operator *pcp.Client
-	markers  int // number of markers that awaitNotified has sent
+	markers  int  // number of markers that awaitNotified has sent
+	watched  bool // the database has the event trigger
 }
 
-func newStage(t *testing.T, pool string, tuned bool) *stage {
+type stageKind int
+
+const (
+	plainStage stageKind = iota
+	tunedStage           // see proxytest.Options.Tuned
+	// newcomerStage has no event trigger. Its schema changes go through pgproxy, which would notice direct ones only
+	// after 10 s.
+	newcomerStage
+)
+
+func newStage(t *testing.T, pool string, kind stageKind) *stage {
 	t.Helper()
 	// Disable autovacuum, which could hold a lock that a script waits for.
 	s := &stage{cluster: pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"autovacuum": "off"}})}
@@ -116,14 +129,19 @@ func newStage(t *testing.T, pool string, tuned bool) *stage {
 		"CREATE ROLE tenant_a; GRANT tenant_a TO app; ALTER ROLE app SET lock_timeout = '300ms'"))
 	must(t, s.direct(t.Context(), "CREATE FUNCTION public.unchanged() RETURNS int STABLE LANGUAGE sql AS 'SELECT 1'"))
 	weights := map[string]int{"h1": 1, "h2": 1}
-	if tuned {
+	if kind == tunedStage {
 		weights["h1"] = 0 // as many transactions as possible start on the standby
 	}
 	s.proxy = proxytest.StartWith(t, program, s.cluster, proxytest.Options{
 		Weights: weights, Balance: "mode: statement", Sections: "pool: {" + pool + "}\nfailover: {mode: off}\n",
-		Watched: true, Operator: true, Tuned: tuned,
+		Watched: kind != newcomerStage, Operator: true, Tuned: kind == tunedStage,
 	})
-	var err error
+	s.watched = kind != newcomerStage || s.proxy.Tuned
+	got, err := s.cluster.Primary().QueryValue(t.Context(), pgtest.AppDatabase,
+		"SELECT rolsuper || ' ' || EXISTS (TABLE pg_event_trigger) FROM pg_roles WHERE rolname = '"+pgtest.MonitorUser+"'")
+	if want := fmt.Sprint(false, s.watched); got != want {
+		t.Fatalf("the monitor role is a superuser, and the event trigger exists: %q (%v), want %q", got, err, want)
+	}
 	s.operator, err = pcp.NewClient(pcp.Target{Socket: s.proxy.Socket})
 	must(t, err)
 	t.Cleanup(s.operator.Close)
@@ -133,7 +151,7 @@ func newStage(t *testing.T, pool string, tuned bool) *stage {
 // reset drops and recreates the schema "world".
 func (s *stage) reset(t *testing.T) {
 	t.Helper()
-	must(t, s.direct(t.Context(), "SET ROLE app; "+world+"; GRANT ALL ON SCHEMA world TO tenant_a; GRANT ALL ON ALL TABLES IN SCHEMA world TO tenant_a"))
+	must(t, s.changeSchema(t.Context(), "SET ROLE app; "+world+"; GRANT ALL ON SCHEMA world TO tenant_a; GRANT ALL ON ALL TABLES IN SCHEMA world TO tenant_a"))
 }
 
 // listeners selects the connection on which pgproxy listens for schema changes.
@@ -171,6 +189,9 @@ func (s *stage) awaitSchema(ctx context.Context) error {
 // reloaded. If pgproxy is not listening, as after a restart, it cannot keep reads away from a standby that lacks a
 // direct change. awaitNotified then waits until the standby has replayed the change.
 func (s *stage) awaitNotified(ctx context.Context) error {
+	if !s.watched {
+		return nil
+	}
 	for {
 		s.markers++
 		word := fmt.Sprintf("test %d.", s.markers)
@@ -230,6 +251,22 @@ func (s *stage) checkNoUnknownState(ctx context.Context) error {
 
 func (s *stage) direct(ctx context.Context, sql string) error {
 	return s.cluster.Primary().Exec(ctx, pgtest.AppDatabase, sql)
+}
+
+// changeSchema runs DDL directly on the primary, or through pgproxy if the database has no event trigger.
+func (s *stage) changeSchema(ctx context.Context, sql string) error {
+	if s.watched {
+		return s.direct(ctx, sql)
+	}
+	conn, err := connect(ctx, s.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser))
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	if err := conn.Exec(ctx, sql).Close(); err != nil {
+		return fmt.Errorf("change the schema through pgproxy: %w", err)
+	}
+	return nil
 }
 
 // differs runs a script through pgproxy and then directly on PostgreSQL. It returns the index of the first
@@ -303,9 +340,9 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 	return 0, ""
 }
 
-// migrate runs DDL directly on the primary.
+// migrate runs the DDL of a step.
 func (s *stage) migrate(ctx context.Context, step step) reply {
-	return reply{status: 'I', answer: answerOf(nil, s.direct(ctx, "SET ROLE app; SET lock_timeout = '300ms'; "+step.sql))}
+	return reply{status: 'I', answer: answerOf(nil, s.changeSchema(ctx, "SET ROLE app; SET lock_timeout = '300ms'; "+step.sql))}
 }
 
 // shrink removes steps from a failing script for as long as it still fails. It first tries to remove whole

@@ -63,13 +63,15 @@ var scripts = map[string]string{
 
 // TestScripts checks that each entry of scripts gets the same responses through pgproxy as from PostgreSQL.
 func TestScripts(t *testing.T) {
-	s := newStage(t, "mode: transaction, size: 1", false)
-	for name, text := range scripts {
-		t.Run(name, func(t *testing.T) {
-			if _, why := s.differs(t, parse(text)); why != "" {
-				t.Error(why)
-			}
-		})
+	for stageName, kind := range map[string]stageKind{"plain": plainStage, "newcomer": newcomerStage} {
+		s := newStage(t, "mode: transaction, size: 1", kind)
+		for name, text := range scripts {
+			t.Run(stageName+"/"+name, func(t *testing.T) {
+				if _, why := s.differs(t, parse(text)); why != "" {
+					t.Error(why)
+				}
+			})
+		}
 	}
 }
 
@@ -77,7 +79,7 @@ func TestScripts(t *testing.T) {
 // except that it may have lost its savepoint.
 func TestFailedTransactionIsLost(t *testing.T) {
 	pgtest.Long(t)
-	s := newStage(t, "mode: transaction, size: 2", false)
+	s := newStage(t, "mode: transaction, size: 2", plainStage)
 	if _, why := s.differs(t, parse(`
 		a: BEGIN
 		a: INSERT INTO items (who) VALUES ('a')
