@@ -58,6 +58,9 @@ func builtinFacts(name string, volatile bool) facts {
 	if effects&(EffectSessionLock|EffectUnpin) != 0 {
 		f |= factAsks | factPins | factUnproven
 	}
+	if writesInReadOnly[name] {
+		f |= factVisibleWrite
+	}
 	if clockFunctions[name] {
 		f |= factClock
 	}
@@ -65,6 +68,8 @@ func builtinFacts(name string, volatile bool) facts {
 		f |= factSetting
 	}
 	switch name {
+	case currentSetting:
+		f |= factCurrentSetting
 	case "nextval", "setval":
 		f |= factNextval | factAnySequence
 	case "currval", "lastval":

@@ -26,6 +26,7 @@ const (
 	Batch
 	StandbyError
 	SetConfig
+	RepeatableRead
 
 	ByClient
 	ByProxy
@@ -106,6 +107,10 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 		"set_config", "the transaction has changed a setting in a way that keeps it on the primary",
 		"at READ COMMITTED, send set_config(name, value, true) alone, with constants or parameters that are not NULL; for a built-in setting, use SET LOCAL instead",
 	},
+	RepeatableRead: {
+		"repeatable_read", "a REPEATABLE READ transaction starts on the primary, because it could not move there later",
+		"if the application retries after error 40001, set balance.repeatable_read: balanced, or add the comment /* pgproxy: standby */ to BEGIN",
+	},
 
 	ByClient: {"client", "the client prepared the statement", ""},
 	ByProxy:  {"pgproxy", "pool.prepare prepared the statement", ""},
@@ -127,7 +132,7 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	Ineligible: {
 		"ineligible", "the statement, its batch or the session's state does not meet the conditions of pool.prepare",
-		"let the driver prepare the statement; a read that depends on a custom setting needs a parameter",
+		"let the driver prepare the statement; pool.prepare leaves out reads that call current_setting, because all tenants would get one plan",
 	},
 	PrepareOff: {"off", "pool.prepare does not apply to the session", "set pool.mode: transaction and add a rule to pool.prepare"},
 	SchemaUnknown: {
@@ -143,7 +148,7 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 		"keep only constant tags in comments and omit those such as traceparent, or accept that these reads are not prepared",
 	},
 	PlanTrial: {
-		"plan_trial", "a prepared read was unusually slow, so pgproxy compared the statement with and without preparation",
+		"plan_trial", "a prepared read was slow, so pgproxy compared the statement with and without preparation",
 		"no change is needed, because the comparison ends by itself",
 	},
 	SlowPlan: {
