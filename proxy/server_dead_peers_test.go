@@ -17,9 +17,11 @@ import (
 
 // TestDeadPeersWithDataInFlight cuts connections of each kind, next to a live client that does not read.
 func TestDeadPeersWithDataInFlight(t *testing.T) {
+	// The margin is for the cleanup on a busy machine.
+	const keepalive, margin = 2 * time.Second, 4 * time.Second
 	relay := &lossyLink{t: t}
 	l := newLeased(t, 0, func(cfg *Config, s *Server) {
-		cfg.Listen.Keepalive = admission.KeepaliveConfig{Idle: time.Second, Interval: time.Second, Count: 1}
+		cfg.Listen.Keepalive = admission.KeepaliveConfig{Idle: keepalive / 2, Interval: keepalive / 2, Count: 1}
 		if s != nil {
 			address := s.cluster.State().Backend("h1").Address
 			link := fake.NewServer(t, func(conn net.Conn) { relay.relay(conn, address) })
@@ -59,6 +61,7 @@ func TestDeadPeersWithDataInFlight(t *testing.T) {
 	}
 	dead.cut()
 	open()
+	began := time.Now()
 
 	send(t, own, []byte{'p'})
 	_, err = writer.Exec(ctx, "INSERT INTO t VALUES (1)")
@@ -68,6 +71,9 @@ func TestDeadPeersWithDataInFlight(t *testing.T) {
 		t.Errorf("a read from the dead server returned %v, want EOF", err)
 	}
 	l.await("h1", "SELECT count(*)::text FROM pg_locks WHERE relation = 't'::regclass", "0")
+	if took := time.Since(began); took > keepalive+margin {
+		t.Errorf("the dead connections ended after %v, want the keepalive time of %v and at most %v more", took, keepalive, margin)
+	}
 	dead.restore()
 	if err := result.Close(); err != nil {
 		t.Errorf("the client that had only paused got %v, want its result", err)

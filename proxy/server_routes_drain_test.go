@@ -1,8 +1,11 @@
 package proxy
 
 import (
+	"context"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -33,12 +36,37 @@ func TestLoginWaitsOnlyForItsRoute(t *testing.T) {
 		}
 		l.useRoutes(next)
 	}
+	ctx, cancel := context.WithTimeout(t.Context(), testPatience)
+	defer cancel()
+	logins := map[string]chan error{"a": make(chan error, 1), "b": make(chan error, 1)}
+	for name, result := range logins {
+		go func() {
+			conn, err := pgx.Connect(ctx, dsn(l.Addr(), pgtest.AppUser, pgtest.Password(pgtest.AppUser), name, ""))
+			if err == nil {
+				err = conn.Close(ctx)
+			}
+			result <- err
+		}()
+	}
+	await.True(t, "both logins have been authenticated", func() bool {
+		n := len(logins["a"]) + len(logins["b"])
+		for range l.waitingLogins.Range {
+			n++
+		}
+		return n == len(logins)
+	})
 	for _, name := range []string{"a", "b"} {
-		mayLogIn := func() bool { return l.routes.Load().pendingDrain(route.Login{Database: name, User: "another"}) == nil }
-		if mayLogIn() {
-			t.Errorf("route %s admits logins during its old transaction, want them to wait", name)
+		if l.routes.Load().pendingDrain(route.Login{Database: name, User: "another"}) == nil {
+			t.Errorf("route %s admits another user during its old transaction, want all users to wait", name)
+		}
+		// A login without a route reaches the same database, and gives the waiting login the time to finish.
+		value(t, connect(t, dsn(l.Addr(), pgtest.AppUser, pgtest.Password(pgtest.AppUser), "postgres", "")), "1")
+		if len(logins[name]) > 0 {
+			t.Fatalf("the login to route %s returned %v during the old transaction, want it to wait", name, <-logins[name])
 		}
 		_ = leave[name]()
-		await.True(t, "route "+name+" admits logins", mayLogIn)
+		if err := <-logins[name]; err != nil {
+			t.Errorf("the login to route %s returned %v after the old transaction, want success", name, err)
+		}
 	}
 }

@@ -73,20 +73,24 @@ func TestDepartedClients(t *testing.T) {
 
 // open connects a client, runs the statements, and returns the client's connection and session.
 func (r *departureRig) open(statements ...string) (net.Conn, *clientSession) {
-	conn := connect(r.t, appDSN(r.Server, r.options))
-	for _, sql := range statements {
-		if _, err := conn.Exec(r.t.Context(), sql); err != nil {
-			r.t.Fatal(err)
+	const attempts = 10
+	for range attempts {
+		conn := connect(r.t, appDSN(r.Server, r.options))
+		for _, sql := range statements {
+			if _, err := conn.Exec(r.t.Context(), sql); err != nil {
+				r.t.Fatal(err)
+			}
 		}
+		all, raw := r.all(), hijack(r.t, conn)
+		s, attached := all[len(all)-1], false
+		s.locked(func() { attached = s.mu.servers[session.Primary] != nil })
+		if !attached || len(statements) > 0 {
+			return raw, s
+		}
+		raw.Close() // hijack has sent a ping, and the session would keep the only connection
 	}
-	all, raw := r.all(), hijack(r.t, conn)
-	s, attached := all[len(all)-1], false
-	s.locked(func() { attached = s.mu.servers[session.Primary] != nil })
-	if attached && len(statements) == 0 { // hijack has sent a ping, and the session would keep the only connection
-		raw.Close()
-		return r.open()
-	}
-	return raw, s
+	r.t.Fatalf("%d new sessions in a row hold a server connection, want one without", attempts)
+	return nil, nil
 }
 
 func (r *departureRig) fillPool() (end func()) {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
@@ -15,8 +16,10 @@ import (
 // TestOnlyClientsWaitForHandshakes checks that logins and cancel requests wait for a slot, and that pgproxy's own
 // connections pass them.
 func TestOnlyClientsWaitForHandshakes(t *testing.T) {
+	const patience = time.Minute
 	config := &tls.Config{Certificates: []tls.Certificate{fake.NewAuthority(t).Pair("db")}}
 	server := fake.NewServer(t, func(conn net.Conn) {
+		_ = conn.SetDeadline(time.Now().Add(patience))
 		fake.ReadStartup(conn)
 		_, _ = conn.Write([]byte{'S'})
 		_ = tls.Server(conn, config).Handshake()
@@ -26,7 +29,7 @@ func TestOnlyClientsWaitForHandshakes(t *testing.T) {
 	must(t, c.handshakes.Acquire(t.Context()))
 	var clients sync.WaitGroup
 	defer clients.Wait()
-	ctx, cancel := context.WithCancel(t.Context())
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	clients.Go(func() { _, _ = c.logIn(ctx, server.Address) })
 	// A client closes its connection after a CancelRequest, which must be forwarded all the same.

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -103,17 +104,29 @@ func TestCloseGivesUp(t *testing.T) {
 	})
 }
 
+// TestBurstIsNotDropped logs three bursts within one gatherTime. Each fits into the queue, but two together do not.
 func TestBurstIsNotDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := Start(io.Discard)
-		defer q.Close()
+		const bursts, length = 3, 90
+		var stall sync.Mutex // keeps the output from taking lines during a burst
+		written := 0
+		q := Start(writerFunc(func(b []byte) (int, error) {
+			stall.Lock()
+			defer stall.Unlock()
+			written += strings.Count(string(b), "client=a")
+			return len(b), nil
+		}))
 		log := textLogger(q)
-		for range 150 {
-			log.Info(filler, "client", "a")
+		for range bursts {
+			stall.Lock()
+			for range length {
+				log.Info(filler, "client", "a")
+			}
+			stall.Unlock()
 			synctest.Wait()
 		}
-		if clients, _ := q.Dropped(); clients != 0 {
-			t.Errorf("dropped %d lines although the output is fast, want 0", clients)
+		if q.Close(); written != bursts*length {
+			t.Errorf("the output has %d lines, want %d", written, bursts*length)
 		}
 	})
 }

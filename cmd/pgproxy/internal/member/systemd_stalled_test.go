@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 )
 
 func TestStalledSystemdDoesNotBlock(t *testing.T) {
@@ -15,6 +16,8 @@ func TestStalledSystemdDoesNotBlock(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer systemd.Close()
+	// Closing the socket fails a write that has no deadline.
+	defer time.AfterFunc(time.Minute, func() { _ = systemd.Close() }).Stop()
 	t.Setenv("NOTIFY_SOCKET", path)
 	for err == nil { // the socket holds net.unix.max_dgram_qlen messages
 		err = NotifySystemd("STATUS=unread")
