@@ -186,6 +186,7 @@ func (c *Classifier) verdictAssuming(cat *Catalog, fingerprint []byte, sameSetti
 		if len(statements) == 1 {
 			v.Show, v.Name, v.Inner = p.show, p.name, p.inner
 			v.WaitsForLSN = certain && st.words(0, "wait", "for", "lsn")
+			v.Signals = certain && st.signals(cat)
 			v.InnerQuiet = certain && p.innerQuiet
 			v.Savepoint, v.Rollback, v.TwoPhase = p.savepoint, p.rollback, p.twoPhase
 			v.ValidControl = certain && p.validControl

@@ -100,6 +100,9 @@ type Verdict struct {
 	ReadWriteDefault bool
 	// WaitsForLSN is true if the only statement is WAIT FOR LSN.
 	WaitsForLSN bool
+	// Signals is true if the only statement is a lone call of pg_cancel_backend or pg_terminate_backend whose arguments
+	// are constants or parameters.
+	Signals bool
 	// TwoPhase is true if the only statement is PREPARE TRANSACTION.
 	TwoPhase bool
 

@@ -30,10 +30,10 @@ func (c *client) request() *pool.Request {
 }
 
 // setWants records in the pool request which session state the client's next server connection should
-// preferably have already.
-func (c *client) setWants(w session.Wants) {
+// preferably have already, and whether the request is urgent.
+func (c *client) setWants(w session.Wants, urgent bool) {
 	r := c.request()
-	if next := r.LookingFor(w); next != r {
+	if next := r.LookingFor(w).Urgent(urgent); next != r {
 		c.poolRequest.Store(next)
 	}
 }

@@ -67,8 +67,8 @@
 //	notifyCommitWaits      explains waiting commits         a timer                    after the last session
 //
 // The packages below have their own goroutines. The pool owns a server connection while it is idle or being reset. A
-// session owns it from acquire to release, and during that time only the cancel registry also reads its
-// cancel key.
+// session owns it from acquire to release, and during that time only cancel requests and signals
+// (session_signal.go) also read its cancel key.
 //
 // # Event loops
 //

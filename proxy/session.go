@@ -26,6 +26,7 @@ type clientSession struct {
 	parentCtx context.Context // shared by all sessions; canceled to end them immediately
 	cond      sync.Cond       // uses mu; wakes the goroutines that are blocked in wait
 	state     stateValue      // written while mu is held; readable without it
+	loginPID  uint32          // process ID that the client received at login
 	clock     activityClock
 	cancelKey *cancel.Entry // the session's entry in the cancel registry
 	io        ioState

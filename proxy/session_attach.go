@@ -29,7 +29,7 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 	}
 	if want.Conn.Slot != session.None && s.mu.attaching == session.None && !s.over() && !s.mu.core.Closed() {
 		if s.client.transactionMode {
-			s.client.setWants(s.mu.core.Wants())
+			s.client.setWants(s.mu.core.Wants(), s.mu.core.Signals())
 		}
 		if s.attachIdle(want.Conn) {
 			placed = want.Conn.Slot
@@ -400,7 +400,9 @@ func (s *clientSession) release(sv *attachedConn, left session.Detachment) {
 		}
 		serverConn.Finish(s.limitLeftover(sv))
 		return
-	case unread:
+	case unread,
+		// The client still knows itself by this process ID, so a signal for it would hit the connection's next holder.
+		serverConn.PID == s.loginPID && !s.over() && !s.mu.core.Closed():
 		serverConn.Terminate()
 	default:
 		serverConn.Tx, serverConn.State = left.Tx, left.State

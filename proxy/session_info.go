@@ -87,16 +87,26 @@ func (u *Upstream) Kill(id uint64) error {
 	if cs == nil {
 		return ErrNoSession
 	}
-	serverConn, mayCommit := cs.BeginCancel()
-	cs.end(func() *pgError { return errKilled })
+	cs.kill(errKilled)
+	return nil
+}
+
+// kill ends the session with the error why, as Upstream.Kill describes.
+func (s *clientSession) kill(why *pgError) {
+	serverConn, mayCommit := s.BeginCancel()
+	s.end(func() *pgError {
+		if s.over() {
+			return nil
+		}
+		return why
+	})
 	if serverConn != nil {
 		ctx, done := context.WithTimeout(context.Background(), killTimeout)
 		defer done()
-		if err := u.cluster.Cancels.Send(ctx, serverConn, mayCommit); err != nil {
-			u.log.Warn("cannot cancel the statement of a killed session", "session", id, "error", err)
+		if err := s.cluster.Cancels.Send(ctx, serverConn, mayCommit); err != nil {
+			s.upstream.log.Warn("cannot cancel the statement of a killed session", "session", s.id, "error", err)
 		}
 	}
-	return nil
 }
 
 // ServerActivity is the pg_stat_activity information about one server process.

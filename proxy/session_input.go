@@ -34,6 +34,7 @@ type ioState struct {
 	// startupBytesLeft is the number of unsent bytes of the startup response. They are excluded from the
 	// statistics on bytes sent.
 	startupBytesLeft int32
+	signals          int32 // number of signals under way, which hold back the client's output
 	poolWait         poolWait
 	waitsSince       atomic.Int64 // when the wait for a server connection began; 0 if not waiting
 }
@@ -241,7 +242,7 @@ func (s *clientSession) writable(k *socket) {
 		if sv := s.slotOf(k); sv != nil {
 			p = &sv.outbound
 		}
-		if p.sock == k && p.state == writeBlocked {
+		if p.sock == k && p.state == writeBlocked && (p != &s.mu.client || s.io.signals == 0) {
 			s.send(p, [][]byte{p.queue})
 		}
 	})

@@ -67,6 +67,7 @@ func (u *Upstream) startSessionNow(ctx context.Context, c *client, params *pool.
 // It does not block. l is the calling event loop, or nil if the caller is another goroutine.
 func (s *clientSession) open(l *eventLoop, first startState) {
 	u, c := s.upstream, s.client
+	s.loginPID = first.pid
 	s.cancelKey = u.server.cancels.Register(first.pid, c.usesProtocol32(), s, s.cluster.Cancels)
 	u.server.logins.loggedIn(c, first.serverConn)
 	buf := responseBuffers.Get().(*responseBuffer)

@@ -40,6 +40,7 @@ var imports = map[string]struct {
 	"internal/keepalive":           {[]string{"internal/timing"}, "it only turns durations into server settings"},
 	"internal/loginlog":            {[]string{"internal/logthrottle"}, "it only needs the interval between two log lines"},
 	"internal/pgprobe":             {[]string{"internal/cleantext"}, "it only needs to sanitize the error messages of servers"},
+	"internal/signalsql":           {[]string{"internal/pgwire"}, "it only rewrites a statement and its errors"},
 	"internal/archtest":            {nil, "it parses the other packages instead of importing them"},
 	"lb":                           {[]string{"internal/cluster"}, "a verdict depends only on the query string and on snapshots"},
 	"lb/lbtest":                    {[]string{"lb"}, "it only builds test input for lb"},
@@ -126,7 +127,7 @@ const keepersApart = "a keeper gets what it needs from the agent or from another
 // shared lists small single-purpose packages that any package may import. They import no other package of the
 // module unless the imports table allows it.
 var shared = []string{
-	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
+	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/signalsql", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
 	"internal/claim", "internal/cpulimit", "internal/hbablock", "internal/inputlimit", "internal/invite", "internal/keepalive", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/timing", "internal/version",
 }
 
@@ -153,6 +154,7 @@ var pure = map[string]string{
 	"internal/cause/*.go":         "Apply stores causes and their sentences",
 	"internal/diagnosis/*.go":     "the same snapshot must give the same findings in every output",
 	"internal/pgwire/*.go":        "framing is driven by sessions and by fuzzing",
+	"internal/signalsql/*.go":     "the classifier and the session core call it",
 	"lb/*.go":                     "the same statement and snapshot must give the same verdict",
 	"proxy/session/*.go":          "the session core never blocks; its caller does the I/O",
 	"failover/decide*.go":         "a decision must be repeatable from its inputs",

@@ -121,7 +121,7 @@ func (w *Waiter) noteDeparture(why error) {
 // clients keeps its turn even in a congested queue, so that a patient client does not starve.
 func (up *userPool) next() *Waiter {
 	first, c := up.waiting.Front().Value.(*Waiter), &up.congestion
-	if c.rounds < congestedRounds {
+	if c.rounds < congestedRounds || first.request.urgent {
 		return first
 	}
 	switch now := time.Now(); {

@@ -38,7 +38,7 @@
 // served in order of arrival, except that a waiter blocked by a limit does not hold up waiters to which that
 // limit does not apply. The pool closes an idle connection with a different key if that frees capacity. A
 // waiter for the primary keeps its position in the queue across failovers (await_primary.go). While clients keep
-// giving up in a queue, its newest waiter is served first (departure.go).
+// giving up in a queue, its newest waiter is served first (departure.go). An urgent request passes the queue (urgent.go).
 //
 // The pool discovers the server's own limits from refused logins (server_refusal.go). When the server is
 // short of slots, the pool closes idle connections for the benefit of the server's other clients (slots.go).

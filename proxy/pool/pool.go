@@ -85,7 +85,7 @@ type Pool struct {
 		arrivals     uint64 // sequence number of the most recent waiter
 		// exchanges is the sequence number of the most recent request from Exchange, which replaces an
 		// unsuitable connection. These numbers are lower than those of ordinary requests, so replacements are
-		// served first.
+		// served first. Urgent requests take their numbers from here too.
 		exchanges uint64
 		state     *cluster.State // cluster state with which byName was last reconciled
 		byName    map[string]*backendPool

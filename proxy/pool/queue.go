@@ -54,6 +54,7 @@ func (bp *backendPool) enqueue(w *Waiter) {
 	if up.waiting.Len() == 0 {
 		bp.queues = append(bp.queues, up)
 	}
+	bp.parent.advanceIfUrgent(w)
 	w.state, w.at = awaitsConn, insert(&up.waiting, w)
 	bp.parent.queued.Add(1)
 }

@@ -12,6 +12,7 @@ type Request struct {
 	*Requester
 	wants    session.Wants // the session's requirements on the state left in the connection
 	hasWants bool          // if false, wants is unset and any leftover state is acceptable
+	urgent   bool          // see urgent.go
 }
 
 // Requester identifies the client for which connections are requested. It is immutable.

@@ -188,7 +188,7 @@ const (
 func (bp *backendPool) exceededBound(up *userPool, n int) bound {
 	p := bp.parent
 	switch limit := bp.backend.MaxConnections; {
-	case up.bounded && up.reserved+n > up.size+min(up.pinned, up.size):
+	case up.bounded && up.exceedsSize(n):
 		return boundSize
 	case up.limit >= 0 && bp.byLimit[up.limit]+n > p.mu.cfg.Limits[up.limit].MaxConnections:
 		return boundLimit

@@ -146,6 +146,8 @@ func (c *Core) classify(typ byte, b []byte) message {
 	m := c.statements.classify(typ, b, typ == pgwire.Parse && c.exchange.holdsNoMessages())
 	switch v := m.statementVerdict(); {
 	case v == nil:
+	case v.Signals:
+		m.signals = true
 	case v.Setter:
 		c.classifySetter(&m, v, b)
 	case v.Conditions != nil:

@@ -222,6 +222,7 @@ func proxyError(code, text string) []byte {
 type rareState struct {
 	listens       listenState
 	shutdownCheck shutdownCheck
+	signal        *signalCall // the call that is being sent, or nil
 }
 
 // noRareState is the empty rareState that sessions share. It must not be modified.

@@ -191,7 +191,8 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 		m := &c.input.queued[i]
 		raw := b[pos+m.off : pos+m.off+m.received]
 		if auto == nil && (c.exchange.refusesWrites() && !c.exchange.checkReadOnly(m, raw) ||
-			m.usesStatement() && m.refused == notRefused && !c.exchange.preparer(slot).statementReady(m)) {
+			m.usesStatement() && m.refused == notRefused && !c.exchange.preparer(slot).statementReady(m) ||
+			(m.signals || c.rare.signal != nil) && !c.signalReady(m, raw)) {
 			s.reportWritesInFlight(c.env)
 			return c.input.dropSent(i), false
 		}
@@ -209,6 +210,8 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 			c.rare.listens.noteNotify()
 		}
 		switch {
+		case auto == nil && c.rare.signal != nil:
+			c.exchange.sendSignal(c.rare.signal, *m, raw)
 		case auto == nil:
 			c.exchange.send(slot, m, raw, pos+m.off, false)
 		case m.typ == pgwire.Query:

@@ -38,6 +38,7 @@
 //     commit's wait for a synchronous standby was canceled (cancelled_wait.go).
 //   - The result columns of a prepared statement have changed (reprepare.go).
 //   - A read-only session sends a statement that may write (refuse_writes.go).
+//   - The server has refused a signal to another session (signal.go).
 //   - Notifications were lost, or too many of them are waiting for a transaction to end (listen.go).
 //
 // # Structure

@@ -41,6 +41,8 @@ type message struct {
 	replacesFlush bool   // the message is a Sync that replaces the client's Flush
 	counted       bool   // countReads has seen the message
 	bindsTime     bool   // a parameter may be a time such as 'now'; set only if startMayMove is true
+	signals       bool   // the statement has lb.Verdict.Signals
+	searched      bool   // the search for the target of that signal has begun
 }
 
 // usesClock reports whether the result of the message may depend on the server's clock.

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/signalsql"
 	"github.com/pgproxy/pgproxy/lb"
 )
 
@@ -324,7 +325,11 @@ func (x *exchange) handleClientError(slot Slot, failed *pendingResponse, body []
 		x.toClient(slot, x.statements.takeRejection(failed.st))
 		return false
 	}
-	if own := clientBindError(failed, body); own != nil {
+	own := clientBindError(failed, body)
+	if failed.signal != nil {
+		own = signalsql.Refusal(body)
+	}
+	if own != nil {
 		x.toClient(slot, own)
 		return false
 	}

@@ -149,19 +149,20 @@ type pendingResponse struct {
 	verdict *lb.Verdict // classification of the statement that a Query or Execute runs
 	st      *statement  // statement of a Parse, Bind, Execute or Describe
 	setter  *setter     // set if the Query or Execute runs a setter
+	signal  *signalCall // set if the row of the Query or Execute permits a signal
 	// auto is set for the messages of a plain read whose failure may cause a second try. The read uses this
 	// statement in place of the unnamed one.
 	auto *autoStatement
 	// changeSeq identifies the change to the session's prepared statements that the response confirms. It is
 	// 0 if there is none.
 	changeSeq uint64
-	// named is true if the message (Parse, Close or an internal PREPARE) creates or drops the prepared
-	// statement given by the name field.
-	named bool
-	name  string // statement name on the server; for purposeSetting, the SQL that was sent
+	name      string // statement name on the server; for purposeSetting, the SQL that was sent
 	// prevVersion is the version of the statement that the server had under this name before the message. It
 	// is restored if the message fails.
 	prevVersion uint64
+	// named is true if the message (Parse, Close or an internal PREPARE) creates or drops the prepared
+	// statement given by the name field.
+	named bool
 	// settingsDiffer is true if a Parse prepares a shared statement while the settings that affect parsing,
 	// such as search_path, differ from those that its shared name represents.
 	settingsDiffer bool

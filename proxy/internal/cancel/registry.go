@@ -169,11 +169,17 @@ func (r *Registry) CancelLocal(ctx context.Context, pid uint32, secret []byte) (
 	if e == nil {
 		return false, nil
 	}
-	ctx, done := context.WithTimeout(ctx, cancelTimeout)
-	defer done()
-	if e.target.CancelWaiting(ctx) {
-		e.sender.count(cancelWaited)
-		return true, nil
+	return true, e.sender.CancelStatement(ctx, e.target)
+}
+
+// Targets returns the sessions that were registered with pid and sender.
+func (r *Registry) Targets(pid uint32, sender *Sender) (all []Target) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for e := r.mu.byPID[pid]; e != nil; e = e.next {
+		if e.sender == sender {
+			all = append(all, e.target)
+		}
 	}
-	return true, e.sender.Cancel(ctx, e.target)
+	return all
 }

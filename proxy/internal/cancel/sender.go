@@ -60,6 +60,17 @@ func (s *Sender) CloseIdle() { s.syncRep.closeIdle() }
 
 func (s *Sender) count(outcome string) { s.Outcomes.WithLabelValues(outcome).Inc() }
 
+// CancelStatement cancels the statement of target, whether it is waiting in pgproxy or running on a server.
+func (s *Sender) CancelStatement(ctx context.Context, target Target) error {
+	ctx, done := context.WithTimeout(ctx, cancelTimeout)
+	defer done()
+	if target.CancelWaiting(ctx) {
+		s.count(cancelWaited)
+		return nil
+	}
+	return s.Cancel(ctx, target)
+}
+
 // Cancel cancels the statement that a server is running for target, if there is one.
 func (s *Sender) Cancel(ctx context.Context, target Target) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
