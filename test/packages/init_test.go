@@ -182,6 +182,9 @@ func TestInitKilled(t *testing.T) {
 				if got := m.run("grep -c ' # member$' /etc/postgresql/15/main/pg_hba.conf; grep -x manual /etc/postgresql/15/main/start.conf"); got != "1\nmanual\n" {
 					t.Errorf("the number of lines for members and the start mode are %q", got)
 				}
+				if got := m.sql("postgres", "SHOW max_connections"); got != "122\n" {
+					t.Errorf("max_connections is %q, want 122", got)
+				}
 				m.run(`PGPASSWORD=$(cat /etc/pgproxy/repl.password) psql 'host=10.77.0.11 user=repl replication=true' -c IDENTIFY_SYSTEM`)
 			})
 		}
@@ -263,6 +266,9 @@ func TestInitInOtherPlace(t *testing.T) {
 	printedJoins(t, m.run("pgproxy init --yes --data-directory '/srv/my db'"), 2)
 	if got := m.sql("-p 5440", "SHOW wal_level; SHOW max_wal_senders; SHOW wal_log_hints"); got != "replica\n10\noff\n" {
 		t.Errorf("the settings are %q", got)
+	}
+	if got := m.sql("-p 5440", "SHOW max_connections"); got != "119\n" {
+		t.Errorf("max_connections is %q, want 119", got)
 	}
 	if out := m.run("pgproxy nodes"); !strings.Contains(out, "10.77.0.11:5440") || m.run(postmaster) != other {
 		t.Errorf("Debian's own server was restarted, or is the backend:\n%s", out)

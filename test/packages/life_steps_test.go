@@ -48,7 +48,11 @@ func (l *life) firstServer() {
 func (l *life) initAndJoin() {
 	_, initialize, _ := threeCommands(l.t)
 	l.everywhere("dpkg -i " + downloaded)
-	joins := printedJoins(l.t, l.sh("h1", initialize+" --yes"), 2)
+	printed := l.sh("h1", initialize+" --yes")
+	joins := printedJoins(l.t, printed, 2)
+	if _, raised, ok := strings.Cut(printed, "max_connections = '"); ok {
+		l.want.settings["max_connections"], _, _ = strings.Cut(raised, "'")
+	}
 	l.want.settings["wal_log_hints"] = "on" // pg_rewind needs it, so init sets it.
 	for i, name := range l.standbys() {
 		l.sh(name, "prepare_standby; "+joins[i]+" --yes")

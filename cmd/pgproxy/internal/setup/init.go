@@ -149,6 +149,9 @@ func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft
 	// The block rejects the new roles where an existing rule would admit them, so it precedes them.
 	plan.Add(clients, block, roles, c.triggerStep(server, found))
 	plan.Add(settings...)
+	if err := addConnectionShare(ctx, &plan, server, found); err != nil {
+		return Plan{}, err
+	}
 	write := c.configStep(server.Owner, config, d.given.mode)
 	write.Details = append(write.Details, warnings...)
 	if d.cfg.Failover.Synchronous == "strict" {
