@@ -156,6 +156,7 @@ func (c *Classifier) verdictAssuming(cat *Catalog, fingerprint []byte, sameSetti
 		p.statement(st)
 		b.visits -= len(p.proof.settings)
 		v.ReadWriteDefault = v.ReadWriteDefault || st.setsReadWriteDefault()
+		v.Vacates = v.Vacates || st.mayVacate()
 		if p.effects&(EffectPrepare|EffectDeallocate) != 0 && p.name != "" {
 			v.Named = append(v.Named, p.name)
 		}

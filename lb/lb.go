@@ -98,6 +98,8 @@ type Verdict struct {
 	ReadWrite bool
 	// ReadWriteDefault is true if a SET may turn default_transaction_read_only off.
 	ReadWriteDefault bool
+	// Vacates is true if other connections to a database may disturb a statement. [DatabaseUses] has the details.
+	Vacates bool
 	// WaitsForLSN is true if the only statement is WAIT FOR LSN.
 	WaitsForLSN bool
 	// TwoPhase is true if the only statement is PREPARE TRANSACTION.

@@ -131,6 +131,8 @@ type Deps struct {
 	Kill         func(session uint64) error
 	// Routing returns this member's reads by database and reason. It may be nil.
 	Routing func() []Routing
+	// RefusedClients returns how many clients a full primary or database has recently refused. It may be nil.
+	RefusedClients func() (n int, since time.Time)
 	// Hints returns advice on how this member's clients could be served faster. It may be nil.
 	Hints func() []string
 	// DrainAddress lets the transactions on one of this member's virtual IPs finish, for at most MaxMoveDrain.

@@ -112,6 +112,9 @@ func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.
 		Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices, Broken: w.Broken, Healthy: w.Healthy,
 	}
 	s.Managed = s.State.FailsOver(d.Managed)
+	if d.RefusedClients != nil {
+		s.RefusedClients, s.RefusedSince = d.RefusedClients()
+	}
 	if d.FenceError != nil {
 		s.FenceError = d.FenceError()
 	}

@@ -135,32 +135,17 @@ func TestWithoutEventTrigger(t *testing.T) {
 		}
 	}
 	const look = "NOTIFY pgproxy_ddl" // triggers the check now instead of after watchCheckInterval
+	await.Until(t, "no connection listens", func(context.Context) error {
+		return await.Equal(value(t, client, "SELECT count(*) FROM pg_stat_activity WHERE datname = 'app' AND usename = 'pgproxy'"), "0")
+	})
 	installTrigger(t, primary)
-	exec(look)
+	s.cluster.SchemaWatch.Suspend(pgtest.AppDatabase) // shortens the wait for the next check
 	awaitSchema(t, s, "proven", proven)
 	if n := s.Notices(); len(n) > 0 {
 		t.Errorf("notices: %q", n)
 	}
 	exec("ALTER EVENT TRIGGER pgproxy_ddl DISABLE; " + look)
 	awaitSchema(t, s, "not proven", func(now *catalog.Schema) bool { return !proven(now) })
-}
-
-// TestPostgresDropsDatabase checks that pgproxy's own connections do not prevent DROP DATABASE.
-func TestPostgresDropsDatabase(t *testing.T) {
-	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
-	if err := primary.Exec(t.Context(), "postgres", "CREATE DATABASE other OWNER "+pgtest.AppUser); err != nil {
-		t.Fatal(err)
-	}
-	s := servePostgres(t, primary, func(cfg *Config) { cfg.Pool.Mode = pool.Transaction })
-	other := connect(t, dsn(s.Addr(), pgtest.AppUser, pgtest.Password(pgtest.AppUser), "other", ""))
-	value(t, other, "1")
-	await.True(t, "a notice shows that the database is watched", func() bool { return len(s.Notices()) > 0 })
-	client := connect(t, appDSN(s, ""))
-	// retry, because the DDL listener reconnects if the DROP takes a second to start
-	await.Until(t, "the database is dropped", func(context.Context) error {
-		_, err := client.Exec(t.Context(), "DROP DATABASE other")
-		return err
-	})
 }
 
 // TestReadingAgainWritesNothing checks that reloading the catalog uses no transaction IDs. Without the event

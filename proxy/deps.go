@@ -53,6 +53,10 @@ type Deps struct {
 	// CancelElsewhere forwards a cancel request to the other members. It reports whether one of them has the
 	// session with that key. It is nil if there are no other members.
 	CancelElsewhere func(ctx context.Context, pid uint32, secret []byte) bool
+	// OtherMembers returns the names of the other members, and AskForRoom passes a request to Upstream.MakeRoom on one
+	// of them. Both may be nil.
+	OtherMembers func() []string
+	AskForRoom   func(ctx context.Context, member string, request []byte) error
 	// LoggedIn is called with the server process of each new connection. It must not block, and may be nil.
 	LoggedIn func(address string, pid uint32)
 	// Version is the pgproxy version that SHOW pool_version reports.

@@ -52,6 +52,12 @@ func (noSampler) Changed() <-chan struct{}  { return nil }
 // servePostgres runs a Server with real sessions in front of a primary.
 func servePostgres(t *testing.T, primary *pgtest.Server, change func(*Config)) *Server {
 	t.Helper()
+	return servePostgresWith(t, primary, change, Deps{})
+}
+
+// servePostgresWith is servePostgres with further dependencies.
+func servePostgresWith(t *testing.T, primary *pgtest.Server, change func(*Config), deps Deps) *Server {
+	t.Helper()
 	if err := primary.Exec(t.Context(), "postgres", lookupSQL); err != nil {
 		t.Fatal(err)
 	}
@@ -61,11 +67,8 @@ func servePostgres(t *testing.T, primary *pgtest.Server, change func(*Config)) *
 	if change != nil {
 		change(&cfg)
 	}
-	deps := Deps{
-		MonitorPassword: pgtest.Password(pgtest.MonitorUser),
-		Sampler:         noSampler{},
-		HealthStats:     func(string) HealthStats { return HealthStats{} },
-	}
+	deps.MonitorPassword, deps.Sampler = pgtest.Password(pgtest.MonitorUser), noSampler{}
+	deps.HealthStats = func(string) HealthStats { return HealthStats{} }
 	return serveTest(t, cfg, newFakeCluster(testState(primary.Address())), deps, func(s *Server) {
 		s.handle, s.cluster.Connector.Patience = nil, testPatience
 		s.cluster.Accounts = s.cluster.Connector.Access

@@ -50,6 +50,7 @@ type sessionEnv struct {
 	prepare prepareState
 
 	catalogWait *readOnlyWait // nil unless a read-only session is waiting for a catalog reload
+	vacancy     *vacancy      // nil unless the batch needs a database for itself
 
 	userWrite           *consistency.LastWrite // record of the user's last write; nil until the session writes
 	commit              consistency.Commit     // the session's commit in progress
@@ -194,20 +195,6 @@ func (e *sessionEnv) ClockOff(standby string) bool {
 		(slices.ContainsFunc(r.Standbys, off) || slices.ContainsFunc(r.FarStandbys, off))
 }
 
-// CloseIdle closes the idle connections to the server in slot and all connections that listen for DDL. It is
-// called before statements such as DROP DATABASE. It does not wait for the connections to close, because
-// PostgreSQL itself waits a few seconds for other sessions to exit.
-func (e *sessionEnv) CloseIdle(slot session.Slot) {
-	e.cluster.SchemaWatch.Suspend()
-	if sv := e.session.mu.servers[slot]; sv != nil {
-		backend := sv.serverConn.Backend
-		e.session.spawn(func() {
-			e.cluster.Pools.CloseIdle(backend)
-			e.cluster.Connector.LeaveAuthDatabase()
-		})
-	}
-}
-
 // NoteWrites records a completed write, both as the user's last write and for the given tables. It does
 // nothing for a read-only session.
 func (e *sessionEnv) NoteWrites(tables []lb.Tables) {
@@ -323,6 +310,7 @@ func (e *sessionEnv) Routed(session.Slot) {
 // Answered updates the duration metrics and statistics when a server has completed a batch.
 func (e *sessionEnv) Answered(slot session.Slot) {
 	e.catalogWait = nil
+	e.endVacancy()
 	if slot == session.Standby {
 		e.lastStandbyResponse = e.time()
 	}

@@ -92,6 +92,8 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 		BelowTLS:       func(raw net.Conn) net.Conn { return &tlsTransport{Conn: raw} },
 		Builtins:       &s.builtins,
 		LoggedIn:       deps.LoggedIn,
+		OtherMembers:   deps.OtherMembers,
+		AskForRoom:     deps.AskForRoom,
 		EndReplaced:    u.endReplacedSessions,
 		WatchSetting:   deps.WatchSetting,
 		ReplayBlocked:  u.leaveBlockedStandby,

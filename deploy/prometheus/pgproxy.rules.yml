@@ -459,6 +459,12 @@ groups:
         annotations:
           summary: "All reads go to the primary {{ $labels.backend }} because no standby is available"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
+      - alert: PgproxyServerFull
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="server_full"}) >= 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The primary or a database was full and has refused clients"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxySynchronousChanged
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="synchronous_changed"}) >= 0
         for: 15m

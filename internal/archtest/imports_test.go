@@ -57,6 +57,7 @@ var imports = map[string]struct {
 	"proxy/internal/departure":     {[]string{"internal/pgwire"}, "every package with a queue uses it"},
 	"proxy/internal/listen":        {[]string{"internal/cluster", "internal/pgwire", "proxy/backend", "proxy/session"}, "it reaches sessions only through its own interface"},
 	"proxy/internal/prepare":       {[]string{"lb", "proxy/pool"}, "it only matches statements, and counts them and the constants that lb has found"},
+	"proxy/internal/room":          {[]string{"lb", "proxy/auth", "proxy/backend", "proxy/pool", "proxy/internal/catalog"}, "it closes only connections that no session holds"},
 	"proxy/internal/route":         {[]string{"proxy/auth", "proxy/pool"}, "it only matches names"},
 	"proxy/internal/stats":         {[]string{"internal/cluster", "proxy/session"}, "it only counts"},
 	"proxy/internal/upstream":      {[]string{"internal/cluster", "lb", "proxy/auth", "proxy/backend", "proxy/pool", "proxy/session", "proxy/internal/..."}, "a cluster must not depend on clients, event loops or other clusters"},

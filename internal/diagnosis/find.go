@@ -27,6 +27,10 @@ type Snapshot struct {
 	OnlyReads   bool // the cluster is a standby cluster, and a standby is up
 	Synchronous bool // the member's configuration enables failover.synchronous
 
+	// RefusedClients is the number of clients that a full primary or database has refused since RefusedSince.
+	RefusedClients int
+	RefusedSince   time.Time
+
 	// The remaining fields apply to a cluster of two members.
 	Started       time.Time // when the member started
 	Indispensable []string  // members whose loss would stop writes
@@ -62,7 +66,7 @@ var rules = []func(*Snapshot) []Finding{
 	recorded, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall,
-	primary, servers, members, frequentSilences,
+	primary, servers, members, frequentSilences, refusedClients,
 }
 
 // Find returns the current problems and notes.

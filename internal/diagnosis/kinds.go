@@ -472,6 +472,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "info", For: "15m", Summary: "All reads go to the primary $backend because no standby is available"},
 	},
 	{
+		Name: "server_full", Severity: Note, Public: public.Always("clients"),
+		Text:    "%s got no connection, because the primary or a database was full: raise max_connections or the CONNECTION LIMIT, or use transaction mode",
+		Meaning: "Within the last 10 minutes, a client got no connection because the primary or a database was [full](session-state.md#when-the-server-refuses-connections).",
+		Remedy:  "Raise [`max_connections`](configuration.md#sizing-max_connections) or the database's `CONNECTION LIMIT`, or use transaction mode.",
+		Alert:   Alert{Level: "warning", Summary: "The primary or a database was full and has refused clients"},
+	},
+	{
 		Name: "synchronous_changed", Severity: Note, Public: public.Always("another value"),
 		Meaning: "An administrator or another tool changed `synchronous_standby_names` while pgproxy manages it.",
 		Remedy:  "Leave the setting to pgproxy, which restores its own value.",

@@ -303,6 +303,11 @@ func (a *accountQueries) queryServer(ctx context.Context, b cluster.Backend, nam
 	for again := 2; ; again-- {
 		if a.conn == nil {
 			conn, err := a.monitor.connect(ctx, b, t, rules.monitor.Database, limit)
+			if isServerFull(err) { // monitor.runOn takes the connection back in the same way
+				if idle := a.monitor.takeIdle(b.Address, rules.monitor.Database, t); idle != nil {
+					conn, err = idle, nil
+				}
+			}
 			if err != nil {
 				return nil, err
 			}
@@ -516,15 +521,26 @@ func (a *accountQueries) closeConn() {
 
 // closeUnused closes the connection if it has been idle for at least d.
 func (a *accountQueries) closeUnused(d time.Duration) {
-	var conn *monitorSession
+	if conn := a.takeUnused(d); conn != nil {
+		conn.Close()
+	}
+}
+
+// handOver passes the connection to the monitor's other lookups if it is idle.
+func (a *accountQueries) handOver() {
+	if conn := a.takeUnused(0); conn != nil {
+		a.monitor.keep(conn.MonitorConn)
+	}
+}
+
+// takeUnused removes and returns the connection if it has been idle for at least d. Otherwise it returns nil.
+func (a *accountQueries) takeUnused(d time.Duration) (conn *monitorSession) {
 	a.mu.Lock()
+	defer a.mu.Unlock()
 	if !a.mu.running && time.Since(a.mu.idleSince) >= d {
 		conn, a.conn = a.conn, nil
 	}
-	a.mu.Unlock()
-	if conn != nil {
-		conn.Close()
-	}
+	return conn
 }
 
 // close aborts the queries and closes the connection. Later lookups return nil.

@@ -135,7 +135,17 @@ func (c *Connector) ForgetAccounts() { c.accounts.forget() }
 // new ones.
 func (c *Connector) CloseIdle(unused time.Duration) {
 	c.accounts.closeUnused(unused)
-	c.monitor.closeUnused(unused)
+	c.monitor.closeSpare(0, unused)
+}
+
+// CloseSpare closes the connections for occasional lookups that have not been used for the given time. It keeps one to
+// each server and database, without which a session could not move from a standby to a full primary.
+func (c *Connector) CloseSpare(unused time.Duration) { c.monitor.closeSpare(1, unused) }
+
+// KeepOneLookup is like CloseSpare(0), but also counts the connection on which Access looks up accounts.
+func (c *Connector) KeepOneLookup() {
+	c.accounts.handOver()
+	c.CloseSpare(0)
 }
 
 // Close ends running queries and closes the persistent connections. Later lookups fail.

@@ -107,12 +107,19 @@ func (m *monitor) retryForLogin(ctx context.Context, lookUp func() error) error 
 
 // onAnyForLogin is like onAnyIn, but retries as retryForLogin does.
 func (m *monitor) onAnyForLogin(ctx context.Context, database string, query func(context.Context, *MonitorConn) error) error {
-	return m.retryForLogin(ctx, func() error {
+	err := m.retryForLogin(ctx, func() error {
 		attempt, cancel := context.WithTimeout(ctx, authQueryTimeout)
 		defer cancel()
 		return m.onAnyIn(attempt, database, query)
 	})
+	if isServerFull(err) {
+		m.turnedAway.Add(1)
+	}
+	return err
 }
+
+// TurnedAway returns the number of lookups for a client's login that have failed because the servers were full.
+func (c *Connector) TurnedAway() uint64 { return c.monitor.turnedAway.Load() }
 
 // AwaitAccess returns the result of lookUp for a client's login. It repeats a lookup that finds nothing while the
 // member is about to get a lease, and during an upgrade, which invalidates the cached results and leaves no standby to ask.

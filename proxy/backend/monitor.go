@@ -50,6 +50,8 @@ type monitor struct {
 	noTermSince atomic.Pointer[time.Time]
 	// primaryUnanswered is true if the last lookup of accounts on the primary was unanswered, or is overdue.
 	primaryUnanswered atomic.Bool
+	turnedAway        atomic.Uint64 // see Connector.TurnedAway
+	gate              loginGate
 
 	mu struct {
 		sync.Mutex
@@ -173,6 +175,12 @@ func (m *monitor) runOn(ctx context.Context, b cluster.Backend, database string,
 		}
 	}
 	conn, err := m.connect(ctx, b, t, database, authQueryTimeout)
+	if isServerFull(err) {
+		m.connector.accounts.handOver()
+		if idle := m.takeIdle(b.Address, database, t); idle != nil {
+			conn, err = idle, nil
+		}
+	}
 	if err != nil {
 		return err
 	}
@@ -182,14 +190,18 @@ func (m *monitor) runOn(ctx context.Context, b cluster.Backend, database string,
 // run runs query on conn and then keeps conn for reuse, unless it is broken.
 func (m *monitor) run(ctx context.Context, conn *MonitorConn, query func(context.Context, *MonitorConn) error) error {
 	err := query(ctx, conn)
-	if conn.IsClosed() {
-		return err
+	if !conn.IsClosed() {
+		m.keep(conn)
 	}
+	return err
+}
+
+// keep adds conn to the idle connections.
+func (m *monitor) keep(conn *MonitorConn) {
 	m.mu.Lock()
+	defer m.mu.Unlock()
 	conn.used = time.Now()
 	m.mu.kept = append(m.mu.kept, conn)
-	m.mu.Unlock()
-	return err
 }
 
 // takeIdle removes and returns an idle connection to database at address that belongs to the primary's term t and
@@ -263,6 +275,13 @@ func (m *monitor) connect(ctx context.Context, b cluster.Backend, t Term, databa
 // client who or, if who is nil, as the monitor role.
 func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backend, t Term, database string, timeout time.Duration) (*MonitorConn, error) {
 	rules := m.connector.rules.Load()
+	if database != rules.monitor.Database {
+		done, err := m.gate.enter(ctx, database)
+		if err != nil {
+			return nil, err
+		}
+		defer done()
+	}
 	config, err := m.config(b.Address, database, t)
 	if err != nil {
 		return nil, err
@@ -391,15 +410,21 @@ func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 }
 
 // closeIdle closes all idle connections.
-func (m *monitor) closeIdle() { m.closeUnused(0) }
+func (m *monitor) closeIdle() { m.closeSpare(0, 0) }
 
-// closeUnused closes the connections that have been idle for at least d.
-func (m *monitor) closeUnused(d time.Duration) {
+// closeSpare closes the connections that have been idle for the given time, except for the keep most recent ones to each
+// server and database.
+func (m *monitor) closeSpare(keep int, unused time.Duration) {
 	m.mu.Lock()
 	var old []*MonitorConn
-	for len(m.mu.kept) > 0 && time.Since(m.mu.kept[0].used) >= d {
-		old = append(old, m.mu.kept[0])
-		m.mu.kept = slices.Delete(m.mu.kept, 0, 1)
+	seen := make(map[[2]string]int)
+	for i := len(m.mu.kept) - 1; i >= 0; i-- {
+		conn := m.mu.kept[i]
+		to := [2]string{conn.address, conn.database}
+		if seen[to]++; seen[to] > keep && time.Since(conn.used) >= unused {
+			old = append(old, conn)
+			m.mu.kept = slices.Delete(m.mu.kept, i, i+1)
+		}
 	}
 	m.mu.Unlock()
 	closeAll(old...)

@@ -59,6 +59,7 @@ type Settings struct {
 // concurrent use.
 type Pool struct {
 	refused      atomic.Uint64 // requests that failed because no primary was available
+	turnedAway   atomic.Uint64 // see TurnedAway
 	deps         Deps
 	acknowledged atomic.Uint64 // operation ID that BarrierAcknowledged returns
 

@@ -255,6 +255,9 @@ func (p *Pool) endWait(w *Waiter, why func() error) (g grant, left bool) {
 // withdraw removes w from its list without serving it, for the reason why.
 func (p *Pool) withdraw(w *Waiter, why error) []*BackendConn {
 	w.noteDeparture(why)
+	if bp := w.pool; w.state == awaitsConn && bp.primary && !w.unlessFull && bp.lacksSlot(bp.userPool(w.request.User)) {
+		p.turnedAway.Add(1)
+	}
 	switch w.state {
 	case awaitsPrimary:
 		p.awaitingList(w).Remove(w.at)

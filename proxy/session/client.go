@@ -150,6 +150,8 @@ func (c *Core) classify(typ byte, b []byte) message {
 		c.classifySetter(&m, v, b)
 	case v.Conditions != nil:
 		c.chooseVerdict(&m, v, b)
+	case v.Vacates && (typ == pgwire.Query || typ == pgwire.Bind):
+		m.vacates, c.input.vacates = true, true
 	}
 	c.sequences.noteLastvalQuery(&m)
 	m.bindsTime = typ == pgwire.Bind && c.exchange.startMayMove() && bindsRelativeTime(b[pgwire.HeaderLen:])

@@ -136,6 +136,8 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	case c.input.batch.failure != nil:
 		c.exchange.failBatch(c.input.batch.failure)
 		return sendNothing
+	case c.input.vacates && slot == Primary && c.input.awaitsVacancy(c.env, base):
+		return sendLater
 	}
 	if slot == Primary && begins {
 		c.exchange.keepWarnings()

@@ -76,7 +76,7 @@ type Env interface {
 	// query string is unknown.
 	CatalogChanged(sql []byte)
 	// CloseIdle closes the pool's idle connections. It is called before a statement, such as DROP DATABASE,
-	// that fails while other connections to a database exist.
+	// that fails while other connections to a database exist. A Vacater can ignore the call.
 	CloseIdle(slot Slot)
 	// NoteWrites is called when statements that may write have completed. tables lists the tables whose
 	// changes are now visible to other sessions.

@@ -41,6 +41,7 @@ type message struct {
 	replacesFlush bool   // the message is a Sync that replaces the client's Flush
 	counted       bool   // countReads has seen the message
 	bindsTime     bool   // a parameter may be a time such as 'now'; set only if startMayMove is true
+	vacates       bool   // Vacater.Vacate has yet to be called for the message
 }
 
 // usesClock reports whether the result of the message may depend on the server's clock.
@@ -93,6 +94,7 @@ type input struct {
 	// malformed is true if the client sent bytes that are not a valid message. They are forwarded unchanged
 	// to the primary.
 	malformed bool
+	vacates   bool // a queued message may have to wait for the Vacater
 }
 
 // routable reports whether enough messages are queued to choose their destination.

@@ -21,6 +21,7 @@ func TestOneConnectionWithoutClients(t *testing.T) {
 	const define = "CREATE OR REPLACE FUNCTION f() RETURNS bool STABLE LANGUAGE sql AS "
 	value(t, direct, define+"'SELECT false'; CREATE TABLE t AS SELECT 1 AS a")
 	p := proxytest.StartWith(t, binary, c, proxytest.Options{Watched: true, Sections: "pool: {mode: transaction, idle: 1m}\n"})
+	proxytest.SetUp(t, binary, c, "other")
 	monitorConns := func(s *pgtest.Server) int {
 		text, err := s.QueryValue(t.Context(), "postgres", "SELECT count(*) FROM pg_stat_activity WHERE usename = '"+pgtest.MonitorUser+"'")
 		must(t, err)

@@ -19,6 +19,7 @@ const (
 	watchNoTrigger    // the event trigger is missing or disabled, or its function is not owned by a superuser
 	watchNoConnect    // the monitor role may not connect to the database
 	watchLimitReached // the limit on watched databases (maxWatched) is reached
+	watchNoRoom       // the server or the database is short of connection slots
 )
 
 // maxNamedDatabases limits the number of separate notices about databases that cannot be watched for DDL. If
@@ -51,7 +52,7 @@ func (w *Watch) Notices() []string {
 		byProblem[problem] = append(byProblem[problem], d.database)
 	}
 	var all []string
-	for _, problem := range []watchProblem{watchNoTrigger, watchNoConnect, watchLimitReached} {
+	for _, problem := range []watchProblem{watchNoTrigger, watchNoConnect, watchLimitReached, watchNoRoom} {
 		databases := byProblem[problem]
 		slices.Sort(databases)
 		if len(databases) > maxNamedDatabases {
@@ -94,6 +95,8 @@ func (w *Watch) explain(problem watchProblem, databases ...string) string {
 		return fmt.Sprintf("the monitor role may not connect to %s (GRANT CONNECT): a superuser must %s%s", subject, run, cost)
 	case watchLimitReached:
 		return fmt.Sprintf("pgproxy cannot watch %s for schema changes while %d other databases are being watched%s", subject, maxWatched, cost)
+	case watchNoRoom:
+		return fmt.Sprintf("pgproxy does not watch %s for schema changes while clients need the connection slots: raise max_connections or the CONNECTION LIMIT%s", subject, cost)
 	case watchUntried, watchOK:
 	}
 	return ""

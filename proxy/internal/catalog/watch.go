@@ -47,6 +47,7 @@ type Watch struct {
 	lastConnID atomic.Uint64 // ID of the most recent listening connection
 
 	warnedFull atomic.Bool // true after the warning that more than maxWatched databases are in use
+	yielded    sync.Map    // maps the argument of Yield to the monotonic time of its last call
 
 	mu struct {
 		sync.Mutex
@@ -125,19 +126,6 @@ func (w *Watch) Run(ctx context.Context) {
 	}
 }
 
-// errWatchSuspended is the reason for closing a connection in Watch.Suspend.
-var errWatchSuspended = errors.New("connection closed so that it does not block DROP DATABASE or a similar command")
-
-// Suspend closes all connections that listen for DDL. They are reopened after watchSuspendTime, or sooner if
-// the cluster state changes. It does not block.
-func (w *Watch) Suspend() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, end := range w.mu.cancels {
-		end(errWatchSuspended)
-	}
-}
-
 // wasSuspended reports whether err means that the connection was closed by suspend, or terminated by an
 // administrator, who often drops the database next.
 func wasSuspended(err error) bool {
@@ -157,8 +145,18 @@ func (w *Watch) watchDatabase(ctx context.Context, d *Entry) (dropped bool) {
 		if ctx.Err() != nil || errors.Is(err, errUnused) || d.unused() {
 			return false
 		}
+		if full, ok := errors.AsType[*pgconn.PgError](err); ok && full.Code == pgerrcode.TooManyConnections || errors.Is(err, errNoRoom) {
+			if watchProblem(d.problem.Load()) <= watchOK {
+				w.setProblem(d, watchNoRoom)
+			}
+			d.listenerAbsent()
+			retry = min(retry, watchCheckInterval)
+		}
 		d.listenerLost()
 		switch {
+		case errors.Is(err, errNoTrigger): // listen has waited
+			retry = watchRetry
+			continue
 		case backend.NoDatabase(err): // the database was dropped
 			d.problem.Store(uint32(watchUntried))
 			d.listenerAbsent()
@@ -187,6 +185,7 @@ func (w *Watch) watchDatabase(ctx context.Context, d *Entry) (dropped bool) {
 
 // listen opens one connection and handles its DDL notifications until the connection ends. listened is true
 // if the query that checks the event triggers ran without error at least once.
+// Without the triggers, listen closes the connection and returns when the next check is due.
 func (w *Watch) listen(ctx context.Context, d *Entry) (listened bool, err error) {
 	ctx, end := context.WithCancelCause(ctx)
 	w.mu.Lock()
@@ -201,26 +200,37 @@ func (w *Watch) listen(ctx context.Context, d *Entry) (listened bool, err error)
 		w.mu.Unlock()
 		end(nil)
 	}()
+	if w.yields(d) {
+		return false, errNoRoom
+	}
+	if listened, err = w.receive(ctx, d); errors.Is(err, errNoTrigger) {
+		select {
+		case <-time.After(watchCheckInterval):
+		case <-ctx.Done():
+		}
+	}
+	return listened, err
+}
+
+// receive is the part of listen that has a connection.
+func (w *Watch) receive(ctx context.Context, d *Entry) (listened bool, err error) {
 	l, err := w.open(ctx, d.database)
 	if err != nil {
 		return false, err
 	}
 	defer l.close()
-	for reporting := false; ; {
-		complete, err := l.triggerInstalled(ctx)
-		if err != nil {
+	for ; ; listened = true {
+		switch complete, err := l.triggerInstalled(ctx); {
+		case err != nil:
 			return listened, err
-		}
-		listened = true
-		switch {
-		case complete && !reporting:
-			w.setProblem(d, watchOK)
-			d.setListener(w.lastConnID.Add(1))
 		case !complete:
 			d.listenerAbsent()
 			w.setProblem(d, watchNoTrigger)
+			return true, errNoTrigger
+		case !listened:
+			w.setProblem(d, watchOK)
+			d.setListener(w.lastConnID.Add(1))
 		}
-		reporting = complete
 		within, cancel := context.WithTimeout(ctx, watchCheckInterval)
 		what, err := l.next(within)
 		late := within.Err() != nil

@@ -140,7 +140,8 @@ func TestWatchOfADatabase(t *testing.T) {
 			t.Error("a database that nobody uses is still watched")
 		}
 		w.complete.Store(true)
-		if w.use("app"); w.opened.Load() != 3 || !proven(d.current.Load()) {
+		w.opened.Store(0)
+		if w.use("app"); w.opened.Load() != 1 || !proven(d.current.Load()) {
 			t.Errorf("used again: %d connections, %+v", w.opened.Load(), d.current.Load())
 		}
 	})
@@ -220,7 +221,7 @@ func TestWatchMakesWay(t *testing.T) {
 		w := newWatchTest(t)
 		d := w.use("app")
 		for i, end := range []func(){
-			w.Suspend,
+			func() { w.Suspend("app") },
 			func() { w.told <- &pgconn.PgError{Code: pgerrcode.AdminShutdown} },
 		} {
 			end()

@@ -19,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/internal/consistency"
 	"github.com/pgproxy/pgproxy/proxy/internal/listen"
 	"github.com/pgproxy/pgproxy/proxy/internal/prepare"
+	"github.com/pgproxy/pgproxy/proxy/internal/room"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -51,6 +52,8 @@ type Deps struct {
 	ObservationsChanged func() <-chan struct{}
 	RequestProbe        func(backend string)
 	LoggedIn            func(address string, pid uint32)
+	OtherMembers        func() []string
+	AskForRoom          func(ctx context.Context, member string, request []byte) error
 	WatchSetting        func(name string)
 	StillRunning        func(ctx context.Context, backend string, began uint64) bool
 	Sampler             Sampler
@@ -102,6 +105,7 @@ type Cluster struct {
 	Pools     *pool.Pool
 	Connector *backend.Connector
 	Cancels   *cancel.Sender
+	Room      *room.Keeper
 	Metrics   *stats.Metrics
 
 	// Auth authenticates clients with the verifiers that Verifiers caches. Accounts looks up a role and a
@@ -177,6 +181,10 @@ func New(s *Settings, deps Deps) (*Cluster, error) {
 		c.Catalogs.Mark = c.Sampler.Mark
 	}
 	c.SchemaWatch = catalog.NewWatch(c.Catalogs, primaryOpener(c, catalog.OpenListener), c.Changed, c.needsSchema, c.Connector.MonitorUser, deps.Log)
+	c.Room = room.New(room.Deps{
+		Pools: c.Pools, Connector: c.Connector, Watch: c.SchemaWatch, CloseSampler: func() { c.closeSampler(0) },
+		Others: deps.OtherMembers, Ask: deps.AskForRoom, Log: deps.Log,
+	})
 	c.listeners = listen.NewHub(primaryOpener(c, listen.Open), c.Changed, deps.Lease.Changed, func() bool { return c.Settings().KeepListening }, deps.Log)
 	return c, nil
 }
@@ -230,6 +238,7 @@ func (c *Cluster) Run(ctx context.Context) {
 	c.Cancels.Close()
 	stop()
 	wg.Wait()
+	c.Room.Close()
 }
 
 // followState keeps the routing up to date until ctx is canceled.

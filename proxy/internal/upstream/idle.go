@@ -17,8 +17,9 @@ const (
 // closeIdle closes pgproxy's own connections when no client needs them, until ctx is canceled. Without
 // clients, only the health checks keep a connection, so many pgproxies can share the same servers.
 //
-// While there are clients, only the schema watches of databases without any are closed. The other connections
-// are kept, because a full server would refuse to open them again. Unused connections also stay open while
+// While there are clients, only spare lookup connections and the schema watches of databases without any are closed.
+// The others are kept until clients need their slots, because a full server would refuse to open them again.
+// Unused connections also stay open while
 // pool.min keeps connections ready, because on a full server those would be closed to make room for pgproxy's own.
 func (c *Cluster) closeIdle(ctx context.Context) {
 	tick := time.NewTicker(idleCheckInterval)
@@ -30,10 +31,12 @@ func (c *Cluster) closeIdle(ctx context.Context) {
 		case <-tick.C:
 		}
 		primary := c.State().Primary
-		switch o := c.Observations()[primary]; {
+		o := c.Observations()[primary]
+		c.Room.Relieve(ctx, primary, o.Slots > 0 && o.FreeSlots <= 0)
+		c.Connector.CloseSpare(keepIdle)
+		switch {
 		case c.Pools.Starved(primary):
 			// pgproxy's own connections may have taken the last slots, and are of no use without a pooled one.
-			c.SchemaWatch.Suspend()
 			c.closeLookups(0)
 		case c.Pools.KeepsMin():
 		case o.Slots > 0 && o.FreeSlots <= o.Slots/10:
@@ -56,6 +59,10 @@ func (c *Cluster) closeUnused(unused time.Duration) {
 func (c *Cluster) closeLookups(unused time.Duration) {
 	c.Connector.CloseIdle(unused)
 	c.Cancels.CloseIdle()
+	c.closeSampler(unused)
+}
+
+func (c *Cluster) closeSampler(unused time.Duration) {
 	if c.Sampler != nil { // a Server that sends no reads to standbys needs none
 		c.Sampler.CloseIdle(unused)
 	}

@@ -72,6 +72,10 @@ var provoke = map[string]func(*situation){
 	"member_silent": func(s *situation) {
 		s.membership.Members[1].State, s.membership.Members[1].Tolerated = "lost", true
 	},
+	"server_full": func(s *situation) {
+		since := time.Now()
+		s.deps.RefusedClients = func() (int, time.Time) { return 2, since }
+	},
 	"often_silent": func(s *situation) {
 		for i := range cluster.FrequentSilences {
 			s.state.Silences = append(s.state.Silences, cluster.Silence{Member: "h2", At: time.Now().Add(time.Duration(i-60) * time.Second)})

@@ -96,7 +96,8 @@ func (s *stack) operatorDeps() pcp.Deps {
 		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin, NewJoinToken: s.watchdog.NewToken,
 		Outcome: s.outcome, Fault: s.fault, FenceError: s.watchdog.FenceError, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
 		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing,
-		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
+		RefusedClients: s.upstream.RefusedClients,
+		Pools:          s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
 		DrainAddress: s.member.drainForMove,
 		Rehearse:     s.host.rehearse,
 		CheckRestart: s.host.checkRestart, LogicalSlots: s.member.logicalSlots, Describe: s.member.describe, Shared: s.member.sharedDeps(),
@@ -173,9 +174,12 @@ func (s *stack) activity(ctx context.Context, backend string, pids []uint32) (ma
 }
 
 // operate handles a request that another member has sent for an operator, for its status page, or to claim sessions.
-func (s *stack) operate(_ context.Context, verb string, order json.RawMessage) (json.RawMessage, error) {
+func (s *stack) operate(ctx context.Context, verb string, order json.RawMessage) (json.RawMessage, error) {
 	if verb == postgresVerb {
 		return s.member.answerPostgresVerb()
+	}
+	if verb == roomVerb {
+		return nil, s.upstream.MakeRoom(ctx, order)
 	}
 	if verb == claim.Verb {
 		return s.member.answerClaim(order)

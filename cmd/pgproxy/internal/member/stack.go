@@ -225,6 +225,8 @@ func (s *stack) newUpstream(deps stackDeps) (*proxy.Upstream, error) {
 		Lease:               s.lease(),
 		Nudge:               s.watchdog.Nudge,
 		CancelElsewhere:     s.watchdog.CancelElsewhere,
+		OtherMembers:        s.watchdog.Others,
+		AskForRoom:          s.askForRoom,
 		LoggedIn:            s.addClaims(),
 		ClusterSecret:       deps.secret,
 		Observations:        s.monitor.Observations,

@@ -1,0 +1,45 @@
+package proxy
+
+import (
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+var _ session.Vacater = (*sessionEnv)(nil)
+
+// vacancy is the state of a batch with a statement such as DROP DATABASE.
+type vacancy struct {
+	pending  int           // number of statements whose databases are not vacant yet
+	answered chan struct{} // closed when the server has completed the batch
+}
+
+// Vacate implements session.Vacater.
+func (e *sessionEnv) Vacate(sql []byte, parameters [][]byte) {
+	s := e.session
+	uses, sv := lb.DatabaseUses(sql, e.settings, parameters), s.mu.servers[session.Primary]
+	if len(uses) == 0 || sv == nil || s.client.readOnly {
+		return
+	}
+	if e.vacancy == nil {
+		e.vacancy = &vacancy{answered: make(chan struct{})}
+	}
+	ctx, v, by := s.context(), e.vacancy, sv.serverConn.Owner.(*connExtras).account
+	v.pending++
+	s.spawn(func() {
+		e.cluster.Room.Vacate(ctx, &by, uses, func() { s.callCore(func(*session.Core) { v.pending-- }) }, v.answered)
+	})
+}
+
+// Vacating implements session.Vacater.
+func (e *sessionEnv) Vacating() bool { return e.vacancy != nil && e.vacancy.pending > 0 }
+
+// endVacancy is called after each batch. It lets pgproxy return to the databases that the batch needed.
+func (e *sessionEnv) endVacancy() {
+	if v := e.vacancy; v != nil && v.pending == 0 {
+		close(v.answered)
+		e.vacancy = nil
+	}
+}
+
+// CloseIdle implements session.Env. It does nothing, because Vacate has closed the connections that the role may close.
+func (*sessionEnv) CloseIdle(session.Slot) {}
