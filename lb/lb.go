@@ -98,6 +98,8 @@ type Verdict struct {
 	ReadWrite bool
 	// ReadWriteDefault is true if a SET may turn default_transaction_read_only off.
 	ReadWriteDefault bool
+	// Vacates is true if other connections to a database may disturb a statement. [DatabaseUses] has the details.
+	Vacates bool
 	// WaitsForLSN is true if the only statement is WAIT FOR LSN.
 	WaitsForLSN bool
 	// Signals is true if the only statement is a lone call of pg_cancel_backend or pg_terminate_backend whose arguments

@@ -29,6 +29,10 @@ type Snapshot struct {
 
 	PauseLimit time.Duration // the longest expected pause with which a planned change proceeds
 
+	// RefusedClients is the number of clients that a full primary or database has refused since RefusedSince.
+	RefusedClients int
+	RefusedSince   time.Time
+
 	// The remaining fields apply to a cluster of two members.
 	Started       time.Time // when the member started
 	Indispensable []string  // members whose loss would stop writes
@@ -64,7 +68,7 @@ var rules = []func(*Snapshot) []Finding{
 	recorded, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall,
-	primary, crashRecovery, stalledWork, slowReplay, servers, members, frequentSilences,
+	primary, crashRecovery, stalledWork, slowReplay, servers, members, frequentSilences, refusedClients,
 }
 
 // Find returns the current problems and notes.

@@ -150,6 +150,9 @@ func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft
 	plan.Add(clients, block, roles, c.triggerStep(server, found))
 	plan.Add(feedbackSteps(server, found)...)
 	plan.Add(settings...)
+	if err := addConnectionShare(ctx, &plan, server, found); err != nil {
+		return Plan{}, err
+	}
 	write := c.configStep(server.Owner, config, d.given.mode)
 	write.Details = append(write.Details, warnings...)
 	if d.cfg.Failover.Synchronous == "strict" {
