@@ -245,6 +245,8 @@ pool:
   # no limit.
   lifetime: 1h
   # The maximum number of concurrent connection attempts to one server. Range: 1 to 1000.
+  # While logins on the primary keep succeeding, a client waits for its turn beyond `wait`, up to
+  # `hold.timeout`.
   connects: 16
   # The maximum number of prepared statements on one server connection in transaction mode. Range:
   # 1 to 100000.

@@ -120,6 +120,8 @@ type backendPool struct {
 	// an earlier generation of this pool is stale.
 	initialParams map[Key]*InitialParams
 
+	lastLogin time.Time // when a login last succeeded
+
 	// queues lists the user pools that have requests waiting for an idle connection or for room under the
 	// limits.
 	queues []*userPool
@@ -347,6 +349,7 @@ func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c 
 	p.locked(func() []*BackendConn {
 		g.pool.opening--
 		g.pool.endBackoff()
+		g.pool.lastLogin = c.Created
 		if c.Key != "" {
 			g.pool.noteParams(c)
 		}

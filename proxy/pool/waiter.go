@@ -202,7 +202,12 @@ func (p *Pool) deadline(w *Waiter) time.Time {
 	if w.primary && w.pool.backoff.ended.After(since) {
 		since = w.pool.backoff.ended
 	}
-	return since.Add(p.mu.cfg.Wait)
+	wait := p.mu.cfg.Wait
+	// All sessions log in to a new primary at once. Their queue may take up to hold.timeout, as long as it advances.
+	if w.state == awaitsLogin && w.pool.primary && w.pool.lastLogin.After(since) {
+		wait = max(wait, min(w.pool.lastLogin.Sub(since)+wait, p.mu.cfg.Hold.Timeout))
+	}
+	return since.Add(wait)
 }
 
 // overdue returns the error for the client if w has timed out. Otherwise it returns nil and sets *tick to the
