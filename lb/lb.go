@@ -142,6 +142,9 @@ type Verdict struct {
 	// AsksLater is true if the list in AskedSettings may be incomplete until the catalog has been reloaded.
 	// This package never sets it. The caller does, on a copy of the verdict.
 	AsksLater bool
+	// Precaution is true if Asks and AsksLater are set only because a schema change could have gone unnoticed.
+	// Like AsksLater, only the caller sets it.
+	Precaution bool
 	// Untyped is true if the query is proven to run no PL/pgSQL function that declares a variable whose type
 	// depends on search_path (see Traits.TypesByPath).
 	Untyped bool

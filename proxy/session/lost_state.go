@@ -73,6 +73,7 @@ func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
 	if x.settings.pinned(pinUnclassified) {
 		x.settings.recheckUnclassified(x.server[Primary])
 	}
+	x.settings.dropPrecaution()
 	all := lostBatches(gone, open)
 	from := firstUncertain(all, txStateOf(gone.tx))
 	// State created by the open transaction does not count as lost if that transaction cannot have committed

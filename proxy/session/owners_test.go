@@ -15,8 +15,8 @@ import (
 // methods.
 var owners = map[string][]string{
 	"statements":   {"statements.go", "classify.go", "prepare.go", "reprepare.go"},
-	"settings":     {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "tx_defaults.go", "search_path.go", "plans.go", "conn_fit.go"},
-	"rareSettings": {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "search_path.go", "plans.go"},
+	"settings":     {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "precaution.go", "tx_defaults.go", "search_path.go", "plans.go", "conn_fit.go"},
+	"rareSettings": {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "precaution.go", "search_path.go", "plans.go"},
 	"sequences":    {"sequences.go"},
 	"listenState":  {"listen.go", "requests.go"},
 	"lostTx":       {"lost_tx.go"},

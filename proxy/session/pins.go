@@ -133,6 +133,7 @@ func (own *settings) querySettings(names ...string) {
 	own.pins |= pinNeedsQuery
 	own.recheckPins = true
 	own.ensureRare()
+	own.onlyPrecaution = false
 	// Recording a new session_authorization discards the recorded role, so fetch the role as well.
 	if slices.Contains(names, sessionAuthorization) {
 		names = append(slices.Clone(names), "role")
@@ -242,6 +243,7 @@ func (own *settings) recheckLater(v *lb.Verdict, sql []byte) bool {
 	// Wait for two catalog reads, because one that is already in progress may have started before this
 	// statement.
 	own.unclassifiedUntil = own.env.CatalogReads() + 2
+	own.notePrecaution(v)
 	own.pins |= pinUnclassified
 	return true
 }
@@ -253,6 +255,8 @@ func (own *settings) recheckUnclassified(primary *server) {
 	read := own.env.Sharing().Proof != 0 || own.env.CatalogReads() >= own.unclassifiedUntil
 	for i, u := range own.unclassified {
 		v := own.env.Classify(u.sql)
+		own.notePrecaution(v)
+		onlyPrecaution := own.onlyPrecaution // scheduleStateQuery clears the field
 		var found pin
 		switch {
 		case v.Unknown && (v.Effects&lb.EffectMayChangeState != 0 || v.AsksLater) && !read:
@@ -275,6 +279,7 @@ func (own *settings) recheckUnclassified(primary *server) {
 				own.scheduleStateQuery(primary, &lb.Verdict{AskedSettings: slices.Concat(u.settings, all.AskedSettings)})
 			}
 		}
+		own.onlyPrecaution = onlyPrecaution
 		own.pins |= found
 		if u.beforeTx {
 			own.pinsBeforeTx |= found

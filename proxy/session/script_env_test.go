@@ -15,6 +15,8 @@ import (
 
 // fakeEnv is an Env that scripts control.
 type fakeEnv struct {
+	adjust func(*lb.Verdict) // changes each verdict; may be nil
+
 	fakePreparation
 	inFlight   bool // the core has reported writes in flight
 	classifier *lb.Classifier
@@ -142,7 +144,11 @@ func (e *fakeEnv) Classify(sql []byte) *lb.Verdict {
 		return &w
 	}
 	v := e.classifier.Classify(e.catalog, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}, sql, &e.scratch)
-	return prove(v.UnderIsolation(e.isolation, sql), strings.Join(strings.Fields(string(lb.WithoutComments(sql))), " "))
+	v = prove(v.UnderIsolation(e.isolation, sql), strings.Join(strings.Fields(string(lb.WithoutComments(sql))), " "))
+	if e.adjust != nil {
+		e.adjust(v)
+	}
+	return v
 }
 
 // prove adds proofs to a verdict, based on naming conventions. The table "numbered" has a sequence. The

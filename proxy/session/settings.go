@@ -81,6 +81,8 @@ type rareSettings struct {
 	// the catalog to classify the statements in unclassified. By then, at least one read has started after
 	// the last of those statements ran.
 	unclassifiedUntil uint64
+	// onlyPrecaution is true if no statement behind pinUndecided is expected to have left state (precaution.go).
+	onlyPrecaution bool
 	// reportedBefore holds the previous values of the parameters that the open transaction has changed and
 	// that were reported to the client in ParameterStatus messages. They are restored if the transaction is
 	// lost.

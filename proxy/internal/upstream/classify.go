@@ -47,6 +47,7 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 		return &w
 	case v.Evaluates && known.Trust >= catalog.TrustListenerLost:
 		w := notRead(v, routing.Catalog, "the catalog is being read again")
+		w.Precaution = known.Trust == catalog.TrustListenerLost && !v.Asks && v.Effects&lb.EffectMayChangeState == 0
 		w.Unknown = true
 		w.Asks, w.OnlySettings = true, false
 		w.AskedSettings = slices.Concat(v.AskedSettings, known.Catalog.ChangedSettings())

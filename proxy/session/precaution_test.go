@@ -1,0 +1,48 @@
+package session
+
+import (
+	"testing"
+
+	"github.com/pgproxy/pgproxy/lb"
+)
+
+// doubt changes a verdict as the proxy does while no connection listens for DDL, or after DDL has been reported.
+func doubt(v *lb.Verdict, reported bool) {
+	if v.Evaluates {
+		v.Precaution = !reported && !v.Asks && v.Effects&lb.EffectMayChangeState == 0
+		v.Unknown, v.Asks, v.AsksLater = true, true, true
+	}
+}
+
+// TestLossDuringPrecaution loses the primary while the session waits for the catalog, or for its state query.
+func TestLossDuringPrecaution(t *testing.T) {
+	const plain, asks = "Q INSERT INTO t VALUES (1)", "Q INSERT INTO asks VALUES (1)"
+	for name, tc := range map[string]struct {
+		statements        []string
+		changed, survives bool
+	}{
+		"no state":          {statements: []string{plain, plain}, survives: true},
+		"state comes first": {statements: []string{asks, plain}},
+		"state comes last":  {statements: []string{plain, asks}},
+		"temporary table":   {statements: []string{"Q CREATE TEMP TABLE x ()", plain}},
+		"DDL is reported":   {statements: []string{plain}, changed: true},
+	} {
+		for _, catalogReads := range []uint64{0, 2} {
+			p := newSharing(t)
+			changed := false
+			p.env.proof, p.env.adjust = 0, func(v *lb.Verdict) { doubt(v, changed) }
+			for _, sql := range tc.statements {
+				p.want(name, p.step([]string{sql}, []string{"C INSERT 0 1", "Z I"}), false)
+			}
+			changed, p.env.readings = tc.changed, catalogReads
+			p.core.Settle()
+			p.core.ServerClosed(Primary)
+			if got := p.core.phase == sessionOpen; got != tc.survives {
+				t.Errorf("%s, after %d catalog reads: the session survives = %t, want %t", name, catalogReads, got, tc.survives)
+			} else if got {
+				p.env.proof, p.env.adjust = 1, nil
+				p.want("on the next primary", p.step([]string{plain}, []string{"C INSERT 0 1", "Z I"}), true)
+			}
+		}
+	}
+}
