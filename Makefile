@@ -249,7 +249,7 @@ $(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go $(wildcard tool
 
 # OF selects the benchmark, and BENCH passes flags to it (BENCH=-h lists them). docs/dev/benchmarking.md has examples.
 #   OF=proxy     pgbench through pgproxy and other proxies: 38 minutes; it needs root, and fails if a target is missed
-#   OF=failover  how long each kind of failure interrupts writes; it needs root
+#   OF=failover  how long each kind of failure interrupts writes, on an idle and on a busy cluster; it needs root
 #   OF=clients   what four client drivers see of failovers and switchovers; it needs root
 #   OF=patroni   pgproxy next to HAProxy while Patroni's leader fails: 15 minutes; it needs root
 #   OF=targets   the pause of commits during a restart, and the CPU time of idle clusters; it needs root
@@ -268,7 +268,7 @@ bench: build ## run a benchmark: OF=proxy (the default), OF=failover, OF=clients
 RUNCHAOS = $(COMPILE) go run ./test/failover/chaos -bin bin
 chaos: build ## inject faults into drawn installations and check the safety rules
 	@scripts/install-deps.sh failover
-	$(RUNCHAOS) $(or $(CHAOS),-installations 5 -crowds 1 -silences 3)
+	$(RUNCHAOS) $(or $(CHAOS),-installations 5 -crowds 1 -silences 3 -busy 2)
 	$(if $(CHAOS),,$(RUNCHAOS) -singles 30 -pairs 12 -for 10m)
 
 docs: ## regenerate the reference pages of the manual

@@ -76,6 +76,8 @@ failover | patroni | test) need "have nft" nftables ;; # to partition the networ
 esac
 case $1 in
 failover)
+	need "have gcc" gcc # to imitate slow disks
+	need have_headers libc6-dev
 	need "have mkfs.ext4" e2fsprogs
 	need "have fence_dummy" fence-agents
 	need "have pgbackrest" pgbackrest

@@ -135,6 +135,9 @@ part-chaos:
 	$(MAKE) chaos CHAOS='-day -clocks=false -rounds 10 -seed 1'
 	$(MAKE) chaos CHAOS='-crowds 1 -silences 3 -seed 1'
 
+part-busy:
+	$(MAKE) chaos CHAOS='-busy 3 -seed 1 -keep-going'
+
 # Each run draws other installations.
 part-installations:
 	$(MAKE) chaos CHAOS='-installations 5 -keep-going'

@@ -1,6 +1,7 @@
 package rig
 
 import (
+	"cmp"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
@@ -25,7 +26,7 @@ func (c *Cluster) listenTLS() string {
 
 // writeCertificate writes a self-signed certificate and its key into one file.
 func (c *Cluster) writeCertificate() error {
-	key, err := rsa.GenerateKey(rand.Reader, keyBits)
+	key, err := rsa.GenerateKey(rand.Reader, cmp.Or(c.o.KeyBits, keyBits))
 	if err != nil {
 		return fmt.Errorf("generate TLS key: %w", err)
 	}

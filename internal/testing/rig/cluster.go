@@ -83,11 +83,13 @@ type Options struct {
 	InitRules bool
 
 	SplitDisks bool // gives pgproxy's data_dir, PGDATA and pg_wal separate disks of that size
+	SlowDisks  bool // allows Host.SlowDisk; needs gcc
 	Gateway    bool // makes the client host the gateway in vip.check
 	Networks   bool // adds networks for heartbeats and replication to the hosts with a server
 	Archive    bool // makes all servers archive their WAL to ArchiveDir
 	ConfigFile bool // sets agent.config_file, as init and join do
 	TLS        bool // offers TLS to clients, with a self-signed certificate
+	KeyBits    int  // size of that certificate's RSA key; default 4096
 	Fence      bool // gives each host a fence device, and lists the devices in watchdog.fence
 
 	// Sites puts each host on the network of a site, and the client host on one more. It excludes Root, Gateway,
@@ -223,6 +225,11 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 	}
 	if c.o.Witness {
 		if err := c.addHost("w1", firstNumber+c.o.Servers, false); err != nil {
+			return err
+		}
+	}
+	if c.o.SlowDisks {
+		if err := c.preloadSlowDisks(); err != nil {
 			return err
 		}
 	}

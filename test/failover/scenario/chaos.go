@@ -34,6 +34,9 @@ import (
 //  7. Within hold.timeout, every statement gets a response or its connection is closed.
 //  8. No pgproxy process panics or leaks memory, file descriptors or goroutines of disconnected clients.
 //
+// Rule 21 applies to every round too: no server goes through crash recovery or is rebuilt, unless a fault or a command
+// justifies that for its host.
+//
 // If Day is set, three more rules apply:
 //  9. An outside WAL receiver that uses a backend's name confirms no commit, and status reports everything
 //     that weakens synchronous replication.
@@ -187,6 +190,10 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 	if err != nil {
 		return fmt.Errorf("before: %w", err)
 	}
+	damage, err := r.damageLines()
+	if err != nil {
+		return err
+	}
 	r.At = time.Now()
 	injections, missed := c.drawAndInject(ctx, r, number)
 	if missed != nil && !late.Only(missed) {
@@ -220,6 +227,7 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 		}
 	}
 	errs := []error{missed, c.keepsRows(ctx, r, writers), oneServerEach(allRows(c.writers)), r.replacedWithReason(ctx, before, injections)}
+	errs = append(errs, r.violations, r.checkDamage(damage, injections))
 	var history []op
 	for _, client := range clients {
 		history = append(history, client.history...)

@@ -46,7 +46,7 @@ func siteFault(t target, what string, begin func(*rig.Site) error, beforeLink fu
 	}
 	s := injection{
 		what: fmt.Sprintf("the site %s (%s) %s", host.Site.Name, names(host.Site.Hosts), what),
-		part: "network", host: host, alsoAffects: host.Site.Hosts, persists: true,
+		part: "network", host: host, alsoAffects: host.Site.Hosts, damages: host.Site.Hosts, persists: true,
 		begin: func(context.Context) error { return begin(host.Site) },
 		end: func(ctx context.Context) error {
 			defer host.Site.Net.Reconnect()
@@ -65,7 +65,7 @@ func siteFault(t target, what string, begin func(*rig.Site) error, beforeLink fu
 func loseSite(t target) injection { return siteFault(t, "loses power", (*rig.Site).SwitchOff, nil) }
 
 func isolateSite(t target) injection {
-	return siteFault(t, "is cut off", func(s *rig.Site) error { s.Net.Isolate(); return nil }, nil)
+	return siteFault(t, "is cut off", func(s *rig.Site) error { s.Net.Isolate(); return nil }, nil).damaging()
 }
 
 func bootSiteAlone(t target) injection {

@@ -161,7 +161,7 @@ var faults = []fault{
 	}},
 	{"power-cut", func(t target) injection {
 		return injection{
-			what:  "no host has power",
+			what: "no host has power", damages: t.Hosts,
 			begin: func(context.Context) error { return t.CutPower() },
 			end: func(context.Context) error {
 				var errs []error
@@ -216,7 +216,7 @@ var faults = []fault{
 		return t.operatorCommand("an operator promotes "+t.host.Name, "promote", t.host.Name)
 	}},
 	{"recover", func(t target) injection {
-		return t.operatorCommand("an operator has "+t.host.Name+" copied anew", "recover", t.host.Name)
+		return t.operatorCommand("an operator has "+t.host.Name+" copied anew", "recover", t.host.Name).damaging(t.host)
 	}},
 	{promotedByHand, promoteByHand},
 	{ClockSteps, func(t target) injection {
@@ -299,7 +299,7 @@ func promoteByHand(t target) injection {
 		standby = t.other
 	}
 	return injection{
-		what: standby.Name + " is promoted by hand", part: "server of ", needs: "disk of ",
+		what: standby.Name + " is promoted by hand", part: "server of ", needs: "disk of ", damages: []*rig.Host{standby},
 		begin: func(ctx context.Context) error {
 			asking, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()

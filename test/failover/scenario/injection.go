@@ -34,6 +34,8 @@ type injection struct {
 	// majority.
 	wipesDataDir bool
 	needs        string // another component, which must stay intact during this fault
+	// damages lists the hosts, besides mayReplace, whose server the injection crashes or orders to be rebuilt.
+	damages []*rig.Host
 
 	// These fields matter only on a drawn installation.
 	name     string    // name of the fault
@@ -49,6 +51,12 @@ type injection struct {
 	then []injection
 	// afterwards runs after the cluster has recovered from all injections of the round. It may be nil.
 	afterwards func(context.Context) error
+}
+
+// damaging returns s with the given value of damages.
+func (s injection) damaging(hosts ...*rig.Host) injection {
+	s.damages = hosts
+	return s
 }
 
 // clashes reports whether two injections cannot be combined, because they affect overlapping components, one

@@ -73,6 +73,8 @@ type Run struct {
 
 	operator *operator // nil unless the installation is drawn
 
+	violations error // what an injection has found wrong without ending its round
+
 	exited []*rig.Host // hosts whose member startEnded has started
 
 	marks   []Mark

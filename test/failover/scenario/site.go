@@ -29,17 +29,24 @@ import (
 //  18. Within 10 s after an overload ends, nine tenths of the earlier throughput are back.
 //  19. Load alone replaces no primary, moves no virtual IP and ends no member.
 //  20. A silence that pgproxy must tolerate does none of that either, and no client on the primary gets an error.
+//
+// A busy round with many sessions also checks rule 22: none gets SQLSTATE 53300, none ends while its pgproxy runs, and
+// none gets any error from a planned change.
 func NewSiteChaos(seed uint64, plan site.Plan, log func(format string, args ...any)) (*Chaos, error) {
 	known := slices.Concat(Menu(plan.Site))
 	for _, entry := range plan.Faults {
 		_, noSilence := site.ParseSilence(entry)
-		if noSilence == nil || slices.Contains(site.Overloads, entry) {
+		_, notBusy := site.ParseBusy(entry)
+		if notBusy == nil && !plan.Site.SuitsBusy() {
+			return nil, fmt.Errorf("fault %s: docs/dev/testing.md lists the installations for busy rounds, and %s is not one", entry, plan.Site)
+		}
+		if noSilence == nil || notBusy == nil || slices.Contains(site.Overloads, entry) {
 			continue
 		}
 		name, role, _ := strings.Cut(entry, "@")
 		if !slices.Contains(known, name) || !slices.Contains([]string{"", "primary", "standby"}, role) {
-			return nil, fmt.Errorf("fault %s: want one of %s, optionally followed by @primary or @standby, or one of %s; %w",
-				entry, strings.Join(known, ", "), strings.Join(site.Overloads, ", "), noSilence)
+			return nil, fmt.Errorf("fault %s: want one of %s, optionally followed by @primary or @standby, or one of %s; %w; %w",
+				entry, strings.Join(known, ", "), strings.Join(site.Overloads, ", "), noSilence, notBusy)
 		}
 	}
 	c, err := NewChaos(seed, nil, log)
@@ -59,6 +66,9 @@ func NewSiteChaos(seed uint64, plan site.Plan, log func(format string, args ...a
 func (c *Chaos) Options() rig.Options {
 	o := SiteOptions(c.plan.Site)
 	o.Tolerance = c.plan.Tolerance
+	if hasBusyRound(*c.plan) {
+		o.SlowDisks, o.Watched, o.Settings = true, true, map[string]string{"max_connections": fmt.Sprint(manySessions + 200)}
+	}
 	if o.TLS = hasCrowd(*c.plan); o.TLS {
 		if !strings.Contains(o.Sections, "pool: {") {
 			o.Sections += "pool: {mode: transaction}\n"
@@ -143,6 +153,9 @@ func (c *Chaos) drawForSite(ctx context.Context, r *Run, number int) []injection
 	t := target{Run: r, random: c.random, host: r.Primary, other: c.drawStandby(ctx, r), lasts: c.drawDuration()}
 	if planned, err := site.ParseSilence(c.plan.Faults[number-1]); err == nil {
 		return []injection{c.drawSilence(t, planned)}
+	}
+	if planned, err := site.ParseBusy(name); err == nil {
+		return []injection{c.drawBusy(t, planned)}
 	}
 	if role == "standby" || role == "" && (c.random.IntN(2) == 0 || name == "promote" || name == "recover") {
 		t.host, t.other = t.other, t.host

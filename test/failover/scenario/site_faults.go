@@ -70,7 +70,7 @@ var siteFaults = []fault{
 		if len(t.Hosts) > 2 {
 			s.waits = waitMajority
 		}
-		return s
+		return s.damaging(except(t.Hosts, t.host)...)
 	}},
 	{"restart", func(t target) injection {
 		return injection{
@@ -189,7 +189,7 @@ func restoreDisk(t target) injection {
 	var restore func() error
 	return injection{
 		what: fmt.Sprintf("the power of %s fails, and %s returns to a snapshot", names(off), t.host.Name),
-		part: "power", mayReplace: t.host.Name, lasts: shortest,
+		part: "power", mayReplace: t.host.Name, lasts: shortest, damages: off,
 		begin: func(ctx context.Context) (err error) {
 			if restore, err = t.host.Snapshot(); err != nil {
 				return err
@@ -212,7 +212,7 @@ func restoreDisk(t target) injection {
 func removeAndAdd(t target) injection {
 	h, o := t.standby(), t.operator
 	return injection{
-		what: "an operator removes " + h.Name + " and adds it again", part: "operator", host: h,
+		what: "an operator removes " + h.Name + " and adds it again", part: "operator", host: h, damages: []*rig.Host{h},
 		begin: func(ctx context.Context) error {
 			err := errors.Join(o.requireAgents(ctx), h.StopMember(ctx), h.StopServer(ctx, "fast"),
 				o.run(ctx, t.Primary, "watchdog", "remove", h.Name, "--yes"), h.DeleteMemberData(), h.DeleteData())

@@ -1,0 +1,59 @@
+// This library slows PostgreSQL's disk down by sleeping. The file that SLOW_DISK_FILE names has two numbers: the
+// microseconds for each write to a table, and for each read of WAL during recovery.
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+enum access { TABLE_WRITE, WAL_READ };
+
+// in_recovery points to PostgreSQL's variable InRecovery. It is NULL in other programs.
+static bool *in_recovery;
+
+__attribute__((constructor)) static void find_server(void) { in_recovery = dlsym(RTLD_DEFAULT, "InRecovery"); }
+
+static long microseconds(enum access kind) {
+	long delays[2] = {0, 0};
+	const char *path = getenv("SLOW_DISK_FILE");
+	FILE *file = path ? fopen(path, "re") : NULL;
+	if (!file)
+		return 0;
+	int found = fscanf(file, "%ld %ld", &delays[TABLE_WRITE], &delays[WAL_READ]);
+	fclose(file);
+	return found == 2 ? delays[kind] : 0;
+}
+
+static bool path_contains(int fd, const char *part) {
+	char link[64], path[512] = "";
+	snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+	return readlink(link, path, sizeof path - 1) > 0 && strstr(path, part);
+}
+
+static void delay(enum access kind, int fd, const char *part) {
+	int saved = errno;
+	long us = microseconds(kind);
+	if (us > 0 && path_contains(fd, part)) {
+		struct timespec left = {us / 1000000, us % 1000000 * 1000};
+		while (nanosleep(&left, &left) != 0) {
+		}
+	}
+	errno = saved;
+}
+
+ssize_t pwrite(int fd, const void *buffer, size_t size, off_t offset) {
+	if (in_recovery)
+		delay(TABLE_WRITE, fd, "/base/");
+	return syscall(SYS_pwrite64, fd, buffer, size, offset);
+}
+
+ssize_t pread(int fd, void *buffer, size_t size, off_t offset) {
+	if (in_recovery && *in_recovery)
+		delay(WAL_READ, fd, "/pg_wal/0");
+	return syscall(SYS_pread64, fd, buffer, size, offset);
+}
