@@ -1,7 +1,9 @@
 // Command measure runs the failover scenarios repeatedly. For each scenario it prints the median and the
-// maximum time without an acknowledged write, and the numbers of lost rows and sessions. It needs root.
+// maximum time without an acknowledged write, and the numbers of lost rows and sessions. On a busy cluster, it
+// measures the time until the rate of transactions is back. It needs root.
 //
 //	go run ./test/failover/measure -n 10 -scenario kill-primary,cut-host -witness
+//	go run ./test/failover/measure -n 5 -scenario busy-promote -scale 10
 package main
 
 import (
@@ -42,8 +44,17 @@ type options struct {
 	clients     int
 }
 
+// log prints a line of progress if -v is set.
+func (o options) log(format string, args ...any) {
+	if o.verbose {
+		fmt.Printf("  "+format+"\n", args...)
+	}
+}
+
 func run(ctx context.Context) error {
 	var o options
+	var busy busyBench
+	busy.register()
 	flag.IntVar(&o.runs, "n", 10, "number of runs of each scenario")
 	flag.StringVar(&o.names, "scenario", "", "comma-separated names of the scenarios to run (default all)")
 	flag.BoolVar(&o.keep, "keep-going", false, "continue on a new test cluster after a failed run")
@@ -58,6 +69,9 @@ func run(ctx context.Context) error {
 	flag.BoolVar(&o.synchronous, "synchronous", false, "enable failover.synchronous and run its scenarios, which must lose no acknowledged row")
 	flag.IntVar(&o.clients, "clients", 0, "number of additional clients that each write one row per second")
 	flag.Parse()
+	if busy.scale < 1 || busy.rate < 0 || busy.warmUp <= 0 {
+		return errors.New("-scale, -rate and -warm-up must be positive")
+	}
 	if o.synchronous {
 		o.rig.Sections += "failover: {synchronous: on}\n"
 	}
@@ -81,10 +95,31 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
+	var idle, loaded []scenario.Scenario
+	for _, s := range chosen {
+		if s.Clients = o.clients; strings.HasPrefix(s.Name, busyPrefix) {
+			loaded = append(loaded, s)
+		} else {
+			idle = append(idle, s)
+		}
+	}
+	idleErr := measureIdle(ctx, programs, o, idle)
+	if len(loaded) == 0 || idleErr != nil && !errors.Is(idleErr, errFailed) {
+		return idleErr
+	}
+	err = busy.run(ctx, programs, o, loaded)
+	fmt.Print(busy.markdown())
+	if err == nil && o.doc != "" {
+		err = document.Fill(o.doc, "busy failovers", busy.markdown())
+	}
+	return errors.Join(idleErr, err)
+}
+
+// measureIdle runs each scenario on an empty cluster of its own.
+func measureIdle(ctx context.Context, programs installation.Programs, o options, chosen []scenario.Scenario) error {
 	failed := false
 	var all []*table
 	for _, s := range chosen {
-		s.Clients = o.clients
 		t := &table{scenario: s}
 		all = append(all, t)
 		if err := t.run(ctx, programs, o); err != nil {
@@ -95,7 +130,7 @@ func run(ctx context.Context) error {
 		}
 		fmt.Print(t)
 	}
-	if o.doc != "" {
+	if o.doc != "" && len(all) > 0 {
 		if err := document.Fill(o.doc, "failovers", markdown(all)); err != nil {
 			return err
 		}
@@ -113,6 +148,7 @@ func choose(o options) ([]scenario.Scenario, error) {
 	if o.synchronous {
 		all = scenario.Synchronous()
 	}
+	all = append(all, busyScenarios()...)
 	var chosen []scenario.Scenario
 	if o.names != "" {
 		for name := range strings.SplitSeq(o.names, ",") {

@@ -44,11 +44,7 @@ func (t *table) run(ctx context.Context, p installation.Programs, o options) err
 				return err
 			}
 		}
-		res, err := t.scenario.Execute(ctx, in.Cluster, i, func(format string, args ...any) {
-			if o.verbose {
-				fmt.Printf("  "+format+"\n", args...)
-			}
-		})
+		res, err := t.scenario.Execute(ctx, in.Cluster, i, o.log)
 		if o.verbose && err == nil {
 			fmt.Printf("%s %d: %s\n", t.scenario.Name, i+1, &res)
 		}
