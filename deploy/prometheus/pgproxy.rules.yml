@@ -445,6 +445,13 @@ groups:
         annotations:
           summary: "{{ $labels.backend }} runs with other settings than the primary"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
+      - alert: PgproxyDelayedFeedback
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="delayed_feedback"}) >= 0
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "the delayed standby {{ $labels.backend }} holds back vacuum"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
       - alert: PgproxyMembersDiffer
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="members_differ"}) >= 0
         for: 1h

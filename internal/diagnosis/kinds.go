@@ -477,6 +477,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "info", For: "1h", Summary: "$backend runs with other settings than the primary"},
 	},
 	{
+		Name: "delayed_feedback", Severity: Note,
+		Text:    "this delayed standby holds back vacuum on the primary; on it, run ALTER SYSTEM SET hot_standby_feedback = off and SELECT pg_reload_conf()",
+		Meaning: "A standby with `recovery_min_apply_delay` has [`hot_standby_feedback`](load-balancing-details.md#recovery-conflicts) on, so the primary keeps dead rows for the whole delay.",
+		Remedy:  "Turn `hot_standby_feedback` off on that standby.",
+		Alert:   Alert{Level: "info", For: "1h", Summary: "the delayed standby $backend holds back vacuum"},
+	},
+	{
 		Name: "member_silent", Severity: Note,
 		Text:    "the leader has no contact with this member, and waits for it",
 		Meaning: "A member has just [fallen silent](failover.md#brief-silences).",

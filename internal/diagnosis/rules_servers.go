@@ -144,8 +144,14 @@ func settingsDiffer(s *Snapshot) (all []Finding) {
 			own, reference = own.With(l.MoreSettings), reference.With(primary.MoreSettings)
 		}
 		var differ []string
+		const feedback = "hot_standby_feedback"
+		if l.Delayed && own[feedback] == "on" {
+			all = append(all, found(Finding{Kind: "delayed_feedback", Backend: b.Name, Since: b.Since}, ""))
+		}
 		for _, name := range own.Differing(reference) {
-			differ = append(differ, cluster.DescribeDifference(name, own[name], reference[name], s.State.Primary))
+			if name != feedback || !l.Delayed {
+				differ = append(differ, cluster.DescribeDifference(name, own[name], reference[name], s.State.Primary))
+			}
 		}
 		if len(differ) > 0 {
 			all = append(all, found(Finding{Kind: "settings_differ", Backend: b.Name, Since: b.Since}, strings.Join(differ, "; ")))

@@ -31,7 +31,15 @@ func TestWorkRules(t *testing.T) {
 			h1.Work = cluster.Work{Kind: cluster.WorkCheckpoint, Idle: time.Minute}
 		}, "the checkpoint has stopped making progress"},
 		{"a working standby has an xmin", func(_ *cluster.State, h1, _, _ *cluster.Local) { h1.VacuumHeld = []cluster.VacuumHold{{Backend: "h2"}} }, ""},
-		{"an absent one has", func(s *cluster.State, h1, _, _ *cluster.Local) {
+		{"a delayed standby has copied the feedback", func(_ *cluster.State, h1, h2, _ *cluster.Local) {
+			h1.Settings, h1.MoreSettings = cluster.Values{}, cluster.Values{"hot_standby_feedback": "on"}
+			h2.Settings, h2.MoreSettings, h2.Delayed = h1.Settings, h1.MoreSettings, true
+		}, "this delayed standby holds back vacuum"},
+		{"it has turned the feedback off", func(_ *cluster.State, h1, h2, _ *cluster.Local) {
+			h1.Settings, h1.MoreSettings = cluster.Values{}, cluster.Values{"hot_standby_feedback": "on"}
+			h2.Settings, h2.MoreSettings, h2.Delayed = h1.Settings, cluster.Values{}, true
+		}, ""},
+		{"an absent standby has an xmin", func(s *cluster.State, h1, _, _ *cluster.Local) {
 			s.Backends[1].Status, h1.VacuumHeld = cluster.StatusDown, []cluster.VacuumHold{{Backend: "h2"}}
 		}, "the server is down; its slot holds back vacuum"},
 	} {

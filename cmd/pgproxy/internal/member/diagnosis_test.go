@@ -115,6 +115,10 @@ var provoke = map[string]func(*situation){
 		s.state.Timeline, s.state.Logical = 1, &cluster.Logical{Slots: []cluster.LogicalSlot{{Name: "cdc", Protected: true}}}
 		s.h1.Local.Logical = &cluster.LogicalReport{Timeline: 1, Slots: []cluster.SlotState{{Name: "cdc", Database: mark, Plugin: mark, Consumer: mark}}}
 	},
+	"delayed_feedback": func(s *situation) {
+		s.h1.Local.MoreSettings = cluster.Values{"hot_standby_feedback": "on"}
+		s.h2.Local.MoreSettings, s.h2.Local.Delayed = s.h1.Local.MoreSettings, true
+	},
 	"crash_recovery": func(s *situation) {
 		s.h1.Local.Server, s.h1.Local.Work.Kind = cluster.ServerStarting, cluster.WorkCrashRecovery
 	},
