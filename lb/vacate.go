@@ -105,8 +105,9 @@ func (s statement) template() string {
 var (
 	// activityColumns are the columns of pg_stat_activity with which a job selects slow or forgotten sessions.
 	activityColumns = set(`query query_start xact_start state_change backend_start wait_event wait_event_type`)
-	// identityColumns select particular clients if they are compared for equality.
+	// identityColumns select particular clients if one of matchOperators follows them.
 	identityColumns = set(`pid usename application_name client_addr`)
+	matchOperators  = set(`in like ilike similar ~`)
 )
 
 // terminatesByDatabase reports whether s appears to terminate all sessions of some databases. A query that selects
@@ -117,7 +118,7 @@ func (s statement) terminatesByDatabase() bool {
 	}
 	for i := slices.IndexFunc(s, func(t token) bool { return t.is("where") }) + 1; i < len(s); i++ {
 		t := s[i]
-		if t.ident() && (activityColumns[t.text] || identityColumns[t.text] && s.at(i+1).self('=')) ||
+		if t.ident() && (activityColumns[t.text] || identityColumns[t.text] && (s.at(i+1).self('=') || matchOperators[s.at(i+1).text])) ||
 			t.is("state") && s.at(i+1).self('=') && s.at(i+2).kind == kindText && s[i+2].value != "idle" {
 			return false
 		}
@@ -129,10 +130,16 @@ func (s statement) hasName(name string) bool {
 	return slices.ContainsFunc(s, func(t token) bool { return t.ident() && t.text == name })
 }
 
-// terminatedDatabases takes every string and parameter in s for the name of a database.
+// terminatedDatabases takes every string and parameter in s for the name of a database, except in a condition that excludes values.
 func (s statement) terminatedDatabases(parameters [][]byte) DatabaseUse {
-	use := DatabaseUse{Action: DatabaseTerminate, Like: s.has("like"), Current: s.hasName("current_database") || s.has("current_catalog")}
+	use := DatabaseUse{Action: DatabaseTerminate, Like: s.has("like")}
+	excludes := false
 	for _, t := range s {
+		excludes = t.is("not") || t.self('<') || t.self('!') || excludes && !t.is("and") && !t.is("or") && !t.is("where")
+		if excludes {
+			continue
+		}
+		use.Current = use.Current || t.ident() && t.text == "current_database" || t.is("current_catalog")
 		if t.kind == kindText {
 			use.Names = append(use.Names, t.value)
 		} else if number, ok := strings.CutPrefix(t.text, "$"); ok {

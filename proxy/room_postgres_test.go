@@ -22,6 +22,7 @@ import (
 type roomTest struct {
 	primary *pgtest.Server
 	members [2]*Server
+	asked   atomic.Pointer[func()] // called once, when the third member gets a request
 }
 
 func newRoomTest(t *testing.T, maxConnections string, change func(*Config)) *roomTest {
@@ -35,6 +36,9 @@ func newRoomTest(t *testing.T, maxConnections string, change func(*Config)) *roo
 			OtherMembers: func() []string { return []string{"other", "old"} },
 			AskForRoom: func(ctx context.Context, member string, request []byte) error {
 				if member == "old" {
+					if f := r.asked.Swap(nil); f != nil {
+						(*f)()
+					}
 					return errors.New("unknown request")
 				}
 				return started[1-i].Load().MakeRoom(ctx, request)
@@ -104,6 +108,16 @@ func TestMembersVacateDatabase(t *testing.T) {
 
 	wantOutcome(t, r.use(t, "owner", "heard")[1], "", "LISTEN jobs")
 	wantOutcome(t, owner, "", "DROP DATABASE heard (FORCE)")
+}
+
+// TestCanceledDropIsNotSent cancels a statement while it waits for a member.
+func TestCanceledDropIsNotSent(t *testing.T) {
+	r := newRoomTest(t, "100", func(cfg *Config) { cfg.Pool.Mode = pool.Session })
+	owner, clients := r.connect(t, 0, "owner", "postgres"), r.use(t, "owner", "kept")
+	r.asked.Store(new(func() { _ = owner.PgConn().CancelRequest(t.Context()) })) // The outcome shows a failure.
+	wantOutcome(t, owner, pgerrcode.QueryCanceled, "DROP DATABASE kept (FORCE)")
+	value(t, clients[0], "1")
+	wantOutcome(t, owner, "", "DROP DATABASE kept (FORCE)")
 }
 
 // TestSessionBlocksDrop checks that a client in session mode keeps its connection, and blocks a DROP until it leaves.

@@ -36,6 +36,7 @@ func (s *clientSession) CancelWaiting(ctx context.Context) (canceled bool) {
 		for ctx.Err() == nil && !s.over() && !s.mu.core.Closed() && (s.mu.core.AwaitsServer() || s.mu.suspension.input && s.mu.core.Busy() == session.None || s.suspendsOutput()) {
 			switch {
 			case s.mu.core.Queued():
+				s.env.abandonVacancy()
 				s.mu.core.FailQueued(errCanceled.Encode(pgwire.SeverityError))
 				s.noteProgress()
 				s.flush()

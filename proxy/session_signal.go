@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"bytes"
-	"slices"
 
 	"github.com/jackc/pgerrcode"
 
@@ -36,18 +35,13 @@ func (e *sessionEnv) FindSignalTarget(call signalsql.Call, found func(target *si
 	}
 }
 
-// sessionsWithID returns the sessions of the same cluster that s may mean by a process ID. Read-only sessions get their
-// IDs from other servers, so another session means one of them only if nothing else matches. They reach only each other,
-// because a standby cannot signal the primary's processes.
+// sessionsWithID returns the sessions of the same cluster that s may mean by a process ID. Read-only sessions reach
+// only each other, because a standby cannot signal the primary's processes.
 func (s *clientSession) sessionsWithID(id uint32) (named []*clientSession) {
 	for _, target := range s.upstream.server.cancels.Targets(id, s.cluster.Cancels) {
-		if other, ok := target.(*clientSession); ok {
+		if other, ok := target.(*clientSession); ok && (other.client.readOnly || !s.client.readOnly) {
 			named = append(named, other)
 		}
-	}
-	alike := slices.DeleteFunc(slices.Clone(named), func(other *clientSession) bool { return other.client.readOnly != s.client.readOnly })
-	if len(alike) > 0 || s.client.readOnly {
-		return alike
 	}
 	return named
 }

@@ -239,6 +239,8 @@ func (r *signalRig) testReadOnly() {
 		ended("57014")
 	}
 	r.wantQuery(reader, signalOf("terminate", writer), "ok=f")
+	defer r.cancels.Unregister(r.cancels.Register(writer.PgConn().PID(), false, r.sessionOf(target), r.cluster.Cancels))
+	r.wantQuery(r.client(), signalOf("terminate", writer), "55000")
 	r.wantQuery(writer, "SELECT 1 AS n", "n=1")
 }
 

@@ -1,6 +1,8 @@
 package proxy
 
 import (
+	"context"
+
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -11,6 +13,7 @@ var _ session.Vacater = (*sessionEnv)(nil)
 type vacancy struct {
 	pending  int           // number of statements whose databases are not vacant yet
 	answered chan struct{} // closed when the server has completed the batch
+	cancels  []context.CancelFunc
 }
 
 // Vacate implements session.Vacater.
@@ -23,9 +26,11 @@ func (e *sessionEnv) Vacate(sql []byte, parameters [][]byte) {
 	if e.vacancy == nil {
 		e.vacancy = &vacancy{answered: make(chan struct{})}
 	}
-	ctx, v, by := s.context(), e.vacancy, sv.serverConn.Owner.(*connExtras).account
-	v.pending++
+	ctx, cancel := context.WithCancel(s.context())
+	v, by := e.vacancy, sv.serverConn.Owner.(*connExtras).account
+	v.pending, v.cancels = v.pending+1, append(v.cancels, cancel)
 	s.spawn(func() {
+		defer cancel()
 		e.cluster.Room.Vacate(ctx, &by, uses, func() { s.callCore(func(*session.Core) { v.pending-- }) }, v.answered)
 	})
 }
@@ -37,6 +42,16 @@ func (e *sessionEnv) Vacating() bool { return e.vacancy != nil && e.vacancy.pend
 func (e *sessionEnv) endVacancy() {
 	if v := e.vacancy; v != nil && v.pending == 0 {
 		close(v.answered)
+		e.vacancy = nil
+	}
+}
+
+// abandonVacancy stops closing connections for a batch that has been canceled before it was sent.
+func (e *sessionEnv) abandonVacancy() {
+	if v := e.vacancy; v != nil {
+		for _, cancel := range v.cancels {
+			cancel()
+		}
 		e.vacancy = nil
 	}
 }

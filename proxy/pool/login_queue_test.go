@@ -42,7 +42,7 @@ func TestLoginQueueWaitsForProgress(t *testing.T) {
 					}
 				}
 				refusal, refused := errors.AsType[*pgwire.Error](last.err)
-				if got := time.Since(began); got != tc.after || (last.lc != nil) != tc.served || refused && refusal.Code != "53300" {
+				if got := time.Since(began); got != tc.after || (last.lc != nil) != tc.served || !tc.served && (!refused || refusal.Code != "53300") {
 					t.Errorf("got error %v after %v, want served = %t after %v", last.err, got, tc.served, tc.after)
 				}
 				for _, w := range all {

@@ -198,16 +198,22 @@ func (p *Pool) deadline(w *Waiter) time.Time {
 	if w.waitsForPrimary() {
 		return w.noPrimarySince.Add(p.holdTimeout(w))
 	}
-	since := w.queuedAt
+	since, wait := p.allowedWait(w)
+	return since.Add(wait)
+}
+
+// allowedWait returns from when and for how long w may wait for a connection.
+func (p *Pool) allowedWait(w *Waiter) (since time.Time, wait time.Duration) {
+	since = w.queuedAt
 	if w.primary && w.pool.backoff.ended.After(since) {
 		since = w.pool.backoff.ended
 	}
-	wait := p.mu.cfg.Wait
+	wait = p.mu.cfg.Wait
 	// All sessions log in to a new primary at once. Their queue may take up to hold.timeout, as long as it advances.
 	if w.state == awaitsLogin && w.pool.primary && w.pool.lastLogin.After(since) {
-		wait = max(wait, min(w.pool.lastLogin.Sub(since)+wait, p.mu.cfg.Hold.Timeout))
+		wait = max(wait, min(w.pool.lastLogin.Sub(since).Round(time.Millisecond)+wait, p.mu.cfg.Hold.Timeout))
 	}
-	return since.Add(wait)
+	return since, wait
 }
 
 // overdue returns the error for the client if w has timed out. Otherwise it returns nil and sets *tick to the
@@ -230,9 +236,10 @@ func (p *Pool) overdue(w *Waiter, tick *time.Duration) error {
 	if b == boundServer {
 		return up.refusal.err // pass on the server's own error, which operators recognize
 	}
+	_, wait := p.allowedWait(w)
 	return &pgwire.Error{Code: pgerrcode.TooManyConnections, Message: fmt.Sprintf(
 		"pgproxy: no server connection to %q for database %q, user %q within %v: %s",
-		bp.backend.Name, up.key.Database, up.key.Name, p.mu.cfg.Wait, bp.describeBound(up, b))}
+		bp.backend.Name, up.key.Database, up.key.Name, wait, bp.describeBound(up, b))}
 }
 
 // endWait calls why and, if that returns an error, removes w from its queue and returns the error in g. If w

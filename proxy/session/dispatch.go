@@ -126,10 +126,11 @@ func (c *Core) prepareServer(base []byte) sendStep {
 		}
 	}
 	switch {
-	case s.setupPending > 0 && !c.exchange.canReplayQueued():
+	case s.setupPending > 0 && (!c.exchange.canReplayQueued() || c.Signals()):
 		// The server has not yet answered the queries that reset the connection or apply settings. If they
 		// fail, the client's messages must go to another connection. So hold the messages back, unless they
-		// can be kept and sent again. A write must never run under the wrong settings or role.
+		// can be kept and sent again. A write must never run under the wrong settings or role, and a
+		// replay would deliver no signal.
 		return sendLater
 	case slot == Primary && c.router.isDraining() && !c.exchange.continuesOnPrimary() && !c.router.mayFinish():
 		return sendLater

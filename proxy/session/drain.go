@@ -78,9 +78,9 @@ func (c *Core) KeepsIdle() bool { return c.exchange.conn(Primary).attached() && 
 
 // Queued reports whether a batch is held back because the primary accepts no new work (SetDraining). This
 // covers a batch for the primary connection that the session already holds, and a read that waits for a
-// standby to catch up. It does not cover a batch that is waiting to acquire a connection.
+// standby to catch up. It also covers the wait for a Vacater. It does not cover a batch that is waiting to acquire a connection.
 func (c *Core) Queued() bool {
-	return c.router.readQueued() || c.router.isDraining() && len(c.input.queued) > 0 && c.input.batch.slot == Primary && c.router.requestedSlot() == None && !c.exchange.replayPending() &&
+	return c.router.readQueued() || (c.router.isDraining() || c.input.vacates) && len(c.input.queued) > 0 && c.input.batch.slot == Primary && c.router.requestedSlot() == None && !c.exchange.replayPending() &&
 		c.exchange.conn(Primary).attached() && c.exchange.busy() == None && !c.exchange.continuesOnPrimary()
 }
 
@@ -88,6 +88,7 @@ func (c *Core) Queued() bool {
 // nothing if Queued returns false.
 func (c *Core) FailQueued(raw []byte) {
 	if c.Queued() {
+		c.input.vacates = false
 		c.router.waitForSample(false)
 		c.exchange.failDeferredTx()
 		c.exchange.failBatch(raw)

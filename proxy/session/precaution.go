@@ -18,6 +18,9 @@ func (own *settings) notePrecaution(v *lb.Verdict) {
 
 // dropPrecaution removes the pins that are only a precaution, because the primary connection is lost.
 func (own *settings) dropPrecaution() {
+	for _, u := range own.unclassified { // A newer catalog may show state in any of them.
+		own.notePrecaution(own.env.Classify(u.sql))
+	}
 	if own.onlyPrecaution {
 		own.unpin(pinUndecided)
 		own.unclassified, own.query = nil, stateQuery{}

@@ -277,7 +277,7 @@ func (own *settings) planKey() []byte {
 // tenantKey returns the joined SQL of the session's custom settings if a statement with the verdict v may read them, and
 // "" otherwise. Sessions with different keys must not share the statement, because they would share its plan.
 func (own *settings) tenantKey(v *lb.Verdict) string {
-	if !v.ReadsSetting {
+	if !v.ReadsSetting && !v.Unknown {
 		return ""
 	}
 	var custom []string

@@ -15,6 +15,7 @@ type Vacater interface {
 func (in *input) awaitsVacancy(env Env, base []byte) bool {
 	v, ok := env.(Vacater)
 	if !ok {
+		in.vacates = false
 		return false
 	}
 	for i := range in.queued {

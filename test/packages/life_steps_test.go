@@ -54,6 +54,7 @@ func (l *life) initAndJoin() {
 		l.want.settings["max_connections"], _, _ = strings.Cut(raised, "'")
 	}
 	l.want.settings["wal_log_hints"] = "on" // pg_rewind needs it, so init sets it.
+	l.want.settings["hot_standby_feedback"] = "on"
 	for i, name := range l.standbys() {
 		l.sh(name, "prepare_standby; "+joins[i]+" --yes")
 	}

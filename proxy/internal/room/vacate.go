@@ -80,7 +80,8 @@ func (k *Keeper) lookUp(ctx context.Context, by *auth.Account, uses []lb.Databas
 func (k *Keeper) awaitExit(ctx context.Context, databases []backend.Vacancy) {
 	within, cancel := context.WithTimeout(ctx, exitTimeout)
 	defer cancel()
-	for n, began := 1, time.Now(); n > 0; {
+	mayEnd := slices.ContainsFunc(databases, func(d backend.Vacancy) bool { return d.Privileged })
+	for n, began := 1, time.Now(); n > 0 && (mayEnd || time.Since(began) < exitTimeout/2); {
 		var err error
 		if n, err = k.deps.Connector.OwnProcesses(within, databases, time.Since(began) >= exitGrace); err != nil {
 			k.warn(ctx, err)
