@@ -370,8 +370,8 @@ failover:
   # standby. It outlasts `tolerance` in any case. Right after pgproxy starts, `start_wait` is added
   # to it. Range: 1s to 24h.
   fence_after: 10s
-  # How long pgproxy waits for a primary that was shut down cleanly before it fails over. A primary in
-  # crash recovery gets as long, but at least 5s. Range: 0 to 24h.
+  # How long pgproxy waits for a primary that was shut down cleanly before it fails over. A primary
+  # in crash recovery gets as long, but at least 5s. Range: 0 to 24h.
   restart_wait: 5s
   # How long pgproxy waits for the last primary when the whole cluster starts, or when all
   # standbys are far behind. In a new cluster, it is also the time that a starting server gets

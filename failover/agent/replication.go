@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -14,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -21,8 +23,8 @@ import (
 )
 
 const (
-	// detachTimeout limits the wait for a WAL receiver to exit.
-	detachTimeout = 5 * time.Second
+	// detachTimeout limits the wait for a WAL receiver to exit. After detachGrace, the agent terminates it.
+	detachTimeout, detachGrace = 5 * time.Second, 100 * time.Millisecond
 	// promoteQueryTimeout limits one round of queries to a server that is being promoted.
 	promoteQueryTimeout = time.Minute
 	// checkpointStall is how long a local checkpoint may make no progress.
@@ -39,7 +41,13 @@ func (a *Agent) detach(ctx context.Context) error {
 	}
 	bounded, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
+	began := time.Now()
 	err := poll.Until(bounded, func() (bool, error) {
+		// The startup process ends the WAL receiver only when it has replayed all WAL that it has. The receiver flushes
+		// its WAL when it exits. If the signal fails, the wait times out.
+		if time.Since(began) > detachGrace {
+			_ = datadir.EachProcess(a.server.DataDir(), "walreceiver", func(pid int, _ string) error { return datadir.Signal(pid, syscall.SIGTERM) })
+		}
 		row, err := query.Row(bounded, a.server.Conn, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
 		return err == nil && row[0] == "0", err
 	})

@@ -118,6 +118,24 @@ func TestReplayIsEstimated(t *testing.T) {
 	h2.wait("promoted", func(l *cluster.Local) bool { return l.Promoted && l.ReplayTime == 0 })
 }
 
+// TestDetachWithBacklog checks that a failover need not wait until a standby has replayed the WAL that it has received.
+func TestDetachWithBacklog(t *testing.T) {
+	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
+	h2 := w.hosts["h2"]
+	delay := h2.runSlowly()
+	h2.waitStreaming("h1")
+	w.hosts["h1"].stop() // Its server keeps the connection open, as a lost host does.
+	delay(0, 300*time.Millisecond)
+	defer delay(0, 0)
+	w.exec("h1", fillPages)
+	h2.wait("a long replay", func(l *cluster.Local) bool { return l.ReplayTime > 30*time.Second })
+	w.do(cluster.Command{Kind: cluster.KindBegin, Operation: cluster.Failover, Backend: "h1"})
+	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhaseDetach})
+	if l := h2.wait("detached", func(l *cluster.Local) bool { return l.Detached }); l.End < l.Replayed+1<<20 {
+		t.Errorf("the standby was detached at replay position %v of %v, want a backlog of more than 1 MB", l.Replayed, l.End)
+	}
+}
+
 func TestRepeatCheckpoint(t *testing.T) {
 	for _, want := range [][]time.Duration{{100}, {20000, 6000, 2000, 400}, {22000, 21000}, {9000, 3000, 4000}} {
 		synctest.Test(t, func(t *testing.T) {

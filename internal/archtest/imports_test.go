@@ -81,7 +81,7 @@ var imports = map[string]struct {
 	"internal/testing/netlab":      {nil, "simulated hosts must not depend on the software that runs on them"},
 	"internal/testing/pgserver":    {nil, "test servers must not depend on their users"},
 	"internal/testing/pgtest":      {[]string{"internal/testing/await", "internal/testing/pgserver", "internal/pgwire", "internal/testing/pgtest/..."}, "test servers must not depend on the code under test"},
-	"internal/testing/rig":         {[]string{"internal/testing/build", "internal/testing/loops", "internal/testing/suitelock", "internal/testing/await", "internal/testing/netlab", "internal/testing/pgserver"}, "it runs the pgproxy binary, as users do"},
+	"internal/testing/rig":         {[]string{"internal/testing/build", "internal/testing/loops", "internal/testing/suitelock", "internal/testing/await", "internal/testing/netlab", "internal/testing/pgserver", "internal/testing/slowdisk"}, "it runs the pgproxy binary, as users do"},
 	"watchdog":                     {[]string{"internal/cluster", "internal/identity", "internal/takeover", "watchdog/lease"}, "sibling components are connected only in cmd/pgproxy"},
 	"watchdog/lease":               {[]string{"internal/cluster"}, "leases are computed only from times that the caller passes in"},
 	"watchdog/vip":                 {[]string{"internal/cluster"}, "it only configures the virtual IPs that its caller requests"},
