@@ -52,7 +52,7 @@ func TestCopyOfStandbyIsFoundOut(t *testing.T) {
 	run("pg_ctl", "start", "-w", "-D", dir, "-l", dir+".log", "-o", "-h '' -c wal_retrieve_retry_interval=1s -k "+dir+".socket")
 	w.exec("h1", "CREATE TABLE confirmed_by_the_copy ()")
 	l = h1.wait("the impostor is reported, and is no follower", func(l *cluster.Local) bool {
-		return len(l.Impostors) == 1 && l.Impostors[0].Confirmed && l.Guaranteed == 0 && len(l.Followers) == 0
+		return len(l.Impostors) == 1 && l.Impostors[0].Confirmed && !l.Impostors[0].Pending && l.Guaranteed == 0 && len(l.Followers) == 0
 	})
 	if !strings.Contains(problem(l, cluster.ProblemImpostor), "h2") {
 		t.Errorf("the report is %+v", *l)
