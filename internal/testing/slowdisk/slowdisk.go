@@ -15,7 +15,7 @@ var source string
 
 // Compile writes the library to the given path.
 func Compile(library string) error {
-	gcc := exec.Command("gcc", "-O", "-shared", "-fPIC", "-o", library, "-x", "c", "-", "-ldl")
+	gcc := exec.Command("gcc", "-O", "-shared", "-fPIC", "-o", library, "-x", "c", "-")
 	gcc.Stdin = strings.NewReader(source)
 	if out, err := gcc.CombinedOutput(); err != nil {
 		return fmt.Errorf("compile %s: %w: %s", library, err, out)

@@ -1,7 +1,6 @@
 // This library slows PostgreSQL's disk down by sleeping. The file that SLOW_DISK_FILE names has two numbers: the
 // microseconds for each write to a table, and for each read of WAL during recovery.
 #define _GNU_SOURCE
-#include <dlfcn.h>
 #include <errno.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -13,10 +12,10 @@
 
 enum access { TABLE_WRITE, WAL_READ };
 
-// in_recovery points to PostgreSQL's variable InRecovery. It is NULL in other programs.
-static bool *in_recovery;
-
-__attribute__((constructor)) static void find_server(void) { in_recovery = dlsym(RTLD_DEFAULT, "InRecovery"); }
+// in_recovery points to PostgreSQL's variable InRecovery. It is NULL in other programs. Unlike dlsym, a weak symbol
+// also works with the older C library of an unpacked server.
+extern bool InRecovery __attribute__((weak));
+static bool *const in_recovery = &InRecovery;
 
 static long microseconds(enum access kind) {
 	long delays[2] = {0, 0};
