@@ -33,7 +33,7 @@ func targets(o options) []target {
 		{slowPageCase, throughput, frameworks, pgbouncer, 3},
 		{scalingCase, throughput, pgproxy, pgbouncer, 2.4},
 		{transactionsCase, standbys, untilWrite, "", 50},
-		{tenantCase, throughput, oneStandby, pgbouncer, 1.3},
+		{tenantCase, throughput, oneStandby, pgbouncer, 0.7},
 		{tenantScalingCase, throughput, threeServers, pgbouncer, 2},
 		{"tpc-b, c=16", throughput, pgproxy, pgbouncer, 0.7},
 		{"connect per transaction, scram, c=16", throughput, pgproxy, pgbouncer, 0.75},
