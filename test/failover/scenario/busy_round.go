@@ -72,7 +72,7 @@ func (c *Chaos) drawBusy(t target, b site.Busy) injection {
 		if err := c.settleBusy(ctx, t.Run); err != nil {
 			return errors.Join(failed, err, end())
 		}
-		// The cluster is usable, so the round goes on to check the other rules.
+		// The cluster is usable, so the round also checks the other rules.
 		t.violations = errors.Join(failed, end())
 		return nil
 	}

@@ -216,7 +216,7 @@ var faults = []fault{
 		return t.operatorCommand("an operator promotes "+t.host.Name, "promote", t.host.Name)
 	}},
 	{"recover", func(t target) injection {
-		return t.operatorCommand("an operator has "+t.host.Name+" copied anew", "recover", t.host.Name).damaging(t.host)
+		return t.operatorCommand("an operator rebuilds "+t.host.Name, "recover", t.host.Name).damaging(t.host)
 	}},
 	{promotedByHand, promoteByHand},
 	{ClockSteps, func(t target) injection {
