@@ -103,13 +103,14 @@ func (d *Deps) status(ctx context.Context, clock func() time.Time) Status {
 func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.Snapshot, WatchdogStatus) {
 	var reports cluster.Reports
 	var asking sync.WaitGroup
-	asking.Go(func() { reports, _ = d.reports(ctx) })
+	var noReports error
+	asking.Go(func() { reports, noReports = d.reports(ctx) })
 	w := d.Watchdog()
 	asking.Wait()
 	now := clock()
 	s := diagnosis.Snapshot{
 		Now: now, Member: d.Member, State: d.withOutage(d.Cluster.State(), w.Broken != "", now), Observations: d.Observations(),
-		Reports: reports, Network: w.networkReports(reports, d.Member, now),
+		Reports: reports, NoReports: noReports != nil, Network: w.networkReports(reports, d.Member, now),
 		NoBackends: d.HasNoBackends(), OnlyReads: d.ServesOnlyReads(), Synchronous: d.Synchronous != nil && d.Synchronous(),
 		PauseLimit: d.pauseLimit(), Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices, Broken: w.Broken, Healthy: w.Healthy,
 	}

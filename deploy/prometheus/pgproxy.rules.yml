@@ -61,6 +61,13 @@ groups:
         annotations:
           summary: "Commits on {{ $labels.backend }} wait for a missing synchronous standby"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
+      - alert: PgproxyCommitsWouldWait
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="commits_would_wait"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Commits on {{ $labels.backend }} would wait for a missing synchronous standby"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyAddressUnavailable
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="address_unavailable"}) == 1
         for: 1m

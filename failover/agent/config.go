@@ -174,6 +174,8 @@ type Deps struct {
 	// Ended is called with the sessions that a promotion terminated because they blocked WAL replay. It may
 	// be nil.
 	Ended func(sessions string)
+	// WALGivenUp is called with each standby whose WAL the primary has given up for space. It may be nil.
+	WALGivenUp func(standby string)
 	// Observations returns the results of this member's own probes, by backend name.
 	Observations func() map[string]cluster.Observation
 

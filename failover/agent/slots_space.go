@@ -61,6 +61,9 @@ func (k *slotKeeper) noteGivenUp(v *plan.SlotView, slots []string) {
 		stays := slices.Contains(k.givenUp(), b) && !(seen[b].Ready && seen[b].Streaming)
 		if !v.Standby && b != v.Backend && (stays || slices.Contains(slots, plan.SlotName(b))) {
 			standbys = append(standbys, b)
+			if !stays && k.a.deps.WALGivenUp != nil {
+				k.a.background.Go(func() { k.a.deps.WALGivenUp(b) })
+			}
 		}
 	}
 	k.space.Store(&slotSpace{givenUp: standbys, releasing: v.HoldersToRelease()})

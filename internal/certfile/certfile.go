@@ -71,12 +71,7 @@ func (e *Expiry) Soon(path string, now time.Time) string {
 // parseChain returns the first certificate in a PEM file, followed by its issuers in that file. Of several versions
 // of an issuer, it takes the one that expires last.
 func parseChain(text []byte) (chain []*x509.Certificate) {
-	var rest []*x509.Certificate
-	for block, text := pem.Decode(text); block != nil; block, text = pem.Decode(text) {
-		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
-			rest = append(rest, c)
-		}
-	}
+	rest := parseAll(text)
 	for next := 0; next >= 0 && len(rest) > 0; {
 		c := rest[next]
 		chain = append(chain, c)
@@ -87,6 +82,32 @@ func parseChain(text []byte) (chain []*x509.Certificate) {
 		})
 	}
 	return chain
+}
+
+// parseAll returns the valid certificates in a PEM file.
+func parseAll(text []byte) (all []*x509.Certificate) {
+	for block, text := pem.Decode(text); block != nil; block, text = pem.Decode(text) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
+// LastRootExpires describes the last root CA in a file, if all of them are about to expire. Otherwise it returns "",
+// also for a file that it cannot read. It is for files that another program uses, so that the CAs in use are unknown.
+func LastRootExpires(path string, now time.Time) string {
+	text, _ := inputlimit.ReadFile(path, inputlimit.MaxFile)
+	var roots [][]*x509.Certificate
+	for _, c := range parseAll(text) {
+		if bytes.Equal(c.RawSubject, c.RawIssuer) {
+			roots = append(roots, []*x509.Certificate{c})
+		}
+	}
+	if c := expiring(roots, now); c != nil {
+		return describe(c) + " is valid only until " + formatTime(c.NotAfter)
+	}
+	return ""
 }
 
 // LoadPool reads a PEM file of CA certificates.

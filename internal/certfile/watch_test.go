@@ -126,3 +126,28 @@ func TestExpiryOfIssuers(t *testing.T) {
 		}
 	}
 }
+
+func TestLastRootExpires(t *testing.T) {
+	issue, path := issuer(t), filepath.Join(t.TempDir(), "root.crt")
+	old := issue("root", "root", day)
+	for name, tt := range map[string]struct {
+		file certs
+		want bool
+	}{
+		"the only root":        {certs{old}, true},
+		"with an intermediate": {certs{issue("ca", "root", year), old}, true},
+		"with another root":    {certs{old, issue("new", "new", year)}, false},
+		"empty":                {nil, false},
+	} {
+		var text []byte
+		for _, c := range tt.file {
+			text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})...)
+		}
+		if err := os.WriteFile(path, text, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if got := LastRootExpires(path, time.Now()); strings.Contains(got, `"root" is valid only until`) != tt.want {
+			t.Errorf("%s: got %q, want a warning: %t", name, got, tt.want)
+		}
+	}
+}

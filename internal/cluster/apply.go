@@ -102,6 +102,7 @@ var backendCommands = map[Kind]func(*edit, *Backend, Command) error{
 	KindTrouble:       (*edit).setBackendProblem,
 	KindLoss:          (*edit).recordLoss,
 	KindSessionsEnded: (*edit).sessionsEnded,
+	KindWALGivenUp:    (*edit).walGivenUp,
 	KindAcceptLoss:    (*edit).acceptLoss,
 	KindDisk:          (*edit).recordDiskChange,
 	KindImpostor:      (*edit).recordImpostor,
@@ -291,11 +292,14 @@ func (e *edit) setStatus(b *Backend, c Command) error {
 			e.withdrawAcceptedLoss()
 		}
 		e.setStatusAndRole(b, c.Status, b.Role)
-		kind := statusEvents[c.Status]
+		event := Event{Kind: statusEvents[c.Status], Backend: b.Name, Reason: c.Reason, Cause: c.Cause}
 		if c.Status == StatusDown && c.Switchover {
-			kind = EventNodeStopped
+			event.Kind = EventNodeStopped
+			if o := e.Operation; o != nil && o.Kind == MajorUpgrade && e.Format >= Release130 {
+				event.Detail = o.Kind.String()
+			}
 		}
-		e.addEvent(Event{Kind: kind, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
+		e.addEvent(event)
 	}
 	return nil
 }
@@ -338,6 +342,11 @@ func (e *edit) setBackendProblem(b *Backend, c Command) error {
 
 func (e *edit) sessionsEnded(b *Backend, c Command) error {
 	e.addEvent(Event{Kind: EventSessionsEnded, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
+	return nil
+}
+
+func (e *edit) walGivenUp(b *Backend, _ Command) error {
+	e.addEvent(Event{Kind: EventWALGivenUp, Backend: b.Name})
 	return nil
 }
 

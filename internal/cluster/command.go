@@ -109,9 +109,10 @@ const (
 	// KindDowngrade gives up a committed upgrade, and begins a failover to Backend. Due lists the standbys that still have
 	// the old version's data. It requires Expect.
 	KindDowngrade
-	KindSites     // replaces State.Sites with Sites
-	KindTolerance // sets State.Tolerance to Tolerance
-	KindSilences  // records Silences
+	KindSites      // replaces State.Sites with Sites
+	KindTolerance  // sets State.Tolerance to Tolerance
+	KindSilences   // records Silences
+	KindWALGivenUp // records that the primary has given up the WAL for Backend
 )
 
 var kindNames = []string{
@@ -166,6 +167,7 @@ var kindNames = []string{
 	KindSites:          "sites",
 	KindTolerance:      "tolerance",
 	KindSilences:       "silences",
+	KindWALGivenUp:     "WAL given up",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -398,7 +400,7 @@ func (c Command) String() string {
 		if c.Off {
 			b.WriteString(" off")
 		}
-	case KindOutbox, KindMarks, KindRestored, KindShare, KindReversed, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
+	case KindWALGivenUp, KindOutbox, KindMarks, KindRestored, KindShare, KindReversed, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindDowngrade, KindUnknown:
 	case KindTolerance:
 		fmt.Fprintf(&b, " %v", c.Tolerance)

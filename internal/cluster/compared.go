@@ -55,6 +55,9 @@ func DescribeDifference(name, own, theirs, where string) string {
 	if IsDigest(own) || IsDigest(theirs) {
 		return name + " is not the same as on " + where
 	}
+	if theirs == "on" || theirs == "off" {
+		theirs = `"` + theirs + `"`
+	}
 	return fmt.Sprintf("%s is %s, but %s on %s", name, cmp.Or(own, "the default"), cmp.Or(theirs, "the default"), where)
 }
 

@@ -41,7 +41,7 @@ const (
 	EventFileMended
 	EventNodeUp
 	EventNodeWaiting
-	EventNodeStopped // a switchover has stopped the old primary
+	EventNodeStopped // a switchover, or the operation in Detail, has stopped the old primary
 	EventNodeDown
 	EventNodeQuarantined
 	EventNodeRole
@@ -113,6 +113,8 @@ const (
 	// The events of failover.tolerance require Release130.
 	EventTolerance
 	EventTolerated
+
+	EventWALGivenUp // requires Release130
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -193,6 +195,8 @@ var eventForms = []struct{ name, text string }{
 
 	EventTolerance: {"tolerance", "the tolerance for silences is %s"},
 	EventTolerated: {"tolerated", "tolerated a silence: %s"},
+
+	EventWALGivenUp: {"wal_given_up", "the primary gave up the WAL for this standby, because its disk was running out of space"},
 }
 
 var eventNames = func() (words []string) {
@@ -215,6 +219,9 @@ func (k *EventKind) UnmarshalText(text []byte) error {
 
 // Text returns the description of the event for operators. It does not include the name of the backend.
 func (e Event) Text() string {
+	if e.Kind == EventNodeStopped && e.Detail != "" {
+		return "stopped for the " + e.Detail
+	}
 	if e.Reason = e.Why(); e.Kind == EventTrouble {
 		e.Detail = e.Cause.Or(e.Detail)
 	}

@@ -35,6 +35,8 @@ var unreleased = []string{
 	"cluster.Command tolerance,omitempty time.Duration",
 	"cluster.EventKind = tolerance",
 	"cluster.EventKind = tolerated",
+	"cluster.EventKind = wal_given_up",
+	"cluster.Kind = WAL given up",
 	"cluster.Kind = silences",
 	"cluster.Kind = tolerance",
 	"cluster.Operation prepared,omitempty bool",

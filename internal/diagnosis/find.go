@@ -13,6 +13,8 @@ type Snapshot struct {
 	Member string // name of the member that took the snapshot
 	// CutOff is true if the member has no majority, so that State may be outdated.
 	CutOff bool
+	// NoReports is true if the request for Reports has failed.
+	NoReports bool
 
 	State        *cluster.State
 	Observations map[string]cluster.Observation // the member's own probes, by backend
@@ -65,7 +67,7 @@ type Finding struct {
 
 // rules lists the rules in the order in which status shows their findings.
 var rules = []func(*Snapshot) []Finding{
-	recorded, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer,
+	recorded, commitsWouldWait, reportsMissing, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall,
 	primary, crashRecovery, stalledWork, slowReplay, servers, members, frequentSilences, refusedClients,
@@ -106,12 +108,25 @@ func recorded(s *Snapshot) (all []Finding) {
 		if i := slices.IndexFunc(shown, p.Same); i >= 0 {
 			redacted = shown[i]
 		}
-		all = append(all, Finding{
+		f := Finding{
 			Kind: k.Name, Backend: p.Backend, Member: p.Member, Since: p.Since, Text: p.Text(), Public: redacted.Text(),
 			Note: k.Severity == Note || k.Severity == Reminder && s.Now.Before(expectedEnd(p)),
-		})
+		}
+		if p.Kind == cluster.ProblemUnprotected && !primaryUp(s.State) { // no standby can stream now
+			const text = "recent commits may be on no standby, so only this server is sure to have them"
+			f.Text, f.Public = text, text
+		}
+		all = append(all, f)
 	}
 	return all
+}
+
+// reportsMissing notes that the rules which read the members' reports have had no input.
+func reportsMissing(s *Snapshot) []Finding {
+	if !s.NoReports || s.CutOff {
+		return nil
+	}
+	return []Finding{found(Finding{Kind: "reports_missing", Since: s.Now}, "")}
 }
 
 // publicProblems returns the problems in the public part of s. Package public redacts the fields from which their

@@ -29,6 +29,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "Commits on $backend wait for a missing synchronous standby"},
 	},
 	{
+		Name:    "commits_would_wait",
+		Text:    "commits would wait, because replication is strict and too few standbys are in use; bring a standby back",
+		Meaning: "`failover.synchronous` is `strict`, and the next commit will wait for a missing standby.",
+		Remedy:  "See [Troubleshooting](troubleshooting.md#commits-wait).",
+		Alert:   Alert{Level: "critical", For: "1m", Summary: "Commits on $backend would wait for a missing synchronous standby"},
+	},
+	{
 		Name:    "address_unavailable",
 		Meaning: "No member holds a virtual IP, or clients cannot connect to it.",
 		Remedy:  "Check the network interface, the service's capabilities and the firewall on that host.",
@@ -482,6 +489,12 @@ var Kinds = []Kind{
 		Meaning: "A standby with `recovery_min_apply_delay` has [`hot_standby_feedback`](load-balancing-details.md#recovery-conflicts) on, so the primary keeps dead rows for the whole delay.",
 		Remedy:  "Turn `hot_standby_feedback` off on that standby.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "the delayed standby $backend holds back vacuum"},
+	},
+	{
+		Name: "reports_missing", Severity: Note,
+		Text:    "the leader has not sent the members' reports in time, so this list may lack problems",
+		Meaning: "The leader is overloaded or is being replaced. The problems that agents and other members report are unknown meanwhile.",
+		Remedy:  "Ask again.",
 	},
 	{
 		Name: "member_silent", Severity: Note,

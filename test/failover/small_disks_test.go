@@ -1,13 +1,17 @@
 package failover
 
 import (
+	"context"
+	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -77,6 +81,12 @@ func (t *slotsTest) writeWithoutH3(pace func()) {
 		}
 	}
 	t.awaitProblem(h2, "wal_given_up", h3)
+	await.Until(t.T, "an event reports the loss", func(ctx context.Context) error {
+		if out, err := h2.PCP(ctx, "events"); !strings.Contains(out, "gave up the WAL") {
+			return errors.Join(errors.New(out), err)
+		}
+		return nil
+	})
 }
 
 // bringBackH3 switches h3 on, and waits until it has been rebuilt and no problem remains.

@@ -6,9 +6,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/health"
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // This file reports the certificates of the member's peers. fileProblems covers the member's own certificates.
@@ -78,6 +80,9 @@ func (s *stack) checkCertificates(ctx context.Context) (all []cluster.Certificat
 			for _, f := range m.agent.CheckCertificates(ctx) {
 				add(f, f.Peer, "on replication connections to the server", reload+"sslrootcert")
 			}
+			if f := m.serverCA.check(m.cfg.Agent); f.Text != "" {
+				add(f, m.ownBackend(), "in the server's ssl_ca_file", "renew it and reload PostgreSQL (SELECT pg_reload_conf())")
+			}
 		}
 		if m.server != nil {
 			for _, f := range m.server.ClientCertificates() {
@@ -97,4 +102,21 @@ func (s *stack) checkCertificates(ctx context.Context) (all []cluster.Certificat
 		add(f, "", "on connections to the webhook "+f.Peer, "have it renewed, and run pgproxy events test")
 	}
 	return all[:min(len(all), maxCertificateFaults)]
+}
+
+// serverCAWatch watches the ssl_ca_file of this host's server. Only watchCertificates uses it.
+type serverCAWatch struct {
+	fault   certfile.Fault
+	checked time.Time
+}
+
+// check returns the file's fault, whose text is empty if there is none. It reads an intact file only once a minute.
+func (w *serverCAWatch) check(a *agent.Config) certfile.Fault {
+	if now := time.Now(); w.fault.Text != "" || now.Sub(w.checked) >= time.Minute {
+		w.checked = now
+		if text := certfile.LastRootExpires(pgconf.TLSFiles(serverSettings(a), a.DataDirectory)["ssl_ca_file"], now); text != w.fault.Text {
+			w.fault = certfile.Fault{Text: text, Since: now}
+		}
+	}
+	return w.fault
 }

@@ -72,6 +72,13 @@ var provoke = map[string]func(*situation){
 	"member_silent": func(s *situation) {
 		s.membership.Members[1].State, s.membership.Members[1].Tolerated = "lost", true
 	},
+	"reports_missing": func(s *situation) {
+		s.deps.Reports = func(context.Context) (map[string]cluster.Reported, error) { return nil, errors.New(mark) }
+	},
+	"commits_would_wait": func(s *situation) {
+		s.state.Backends[1].Status = cluster.StatusDown
+		s.state.Guarantee = &cluster.Guarantee{Rule: cluster.SyncRule{Strict: true}, Num: 1, Standbys: []cluster.GuaranteedBy{{Backend: "h2"}}}
+	},
 	"server_full": func(s *situation) {
 		since := time.Now()
 		s.deps.RefusedClients = func() (int, time.Time) { return 2, since }

@@ -88,6 +88,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		Loss:               func(lost *cluster.Loss, unknown string) { m.reportLoss(lost, cause.Quote(unknown)) },
 		LossUnknown:        func(why *cause.Cause) { m.reportLoss(nil, why) },
 		Reports:            m.main.watchdog.AllReports,
+		WALGivenUp:         m.reportWALGivenUp,
 		ReplicationAddress: m.replicationAddress,
 		BeforeServing:      m.block.updateNow,
 		Digest:             m.digest,
@@ -230,6 +231,13 @@ func (m *member) reportEndedSessions(sessions string) {
 	c := cluster.Command{Kind: cluster.KindSessionsEnded, Backend: m.ownBackend(), Reason: sessions}
 	if c.Known(m.main.watchdog.State()) {
 		_ = m.main.propose(context.Background(), c) // a failure is harmless, because the pgproxy log also lists the sessions
+	}
+}
+
+// reportWALGivenUp records the event that this host's server has given up the WAL for a standby.
+func (m *member) reportWALGivenUp(standby string) {
+	if c := (cluster.Command{Kind: cluster.KindWALGivenUp, Backend: standby}); c.Known(m.main.watchdog.State()) {
+		_ = m.main.propose(context.Background(), c) // the log and the problem wal_given_up also report it
 	}
 }
 

@@ -97,6 +97,7 @@ type member struct {
 	fileStatusChanged      notify.Notifier        // notified when fileError or restartKeys changes
 	certificate            certfile.Expiry        // expiry of the listen.tls certificate
 	replicationCertificate certfile.Expiry        // expiry of sslcert in agent.replication.options
+	serverCA               serverCAWatch          // expiry of the server's ssl_ca_file
 	stop                   context.CancelFunc
 }
 
