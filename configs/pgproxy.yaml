@@ -373,6 +373,9 @@ failover:
   # How long pgproxy waits for a primary that was shut down cleanly before it fails over. A primary
   # in crash recovery gets as long, but at least 5s. Range: 0 to 24h.
   restart_wait: 5s
+  # Whether pgproxy restarts this host's server after a minor update of PostgreSQL has replaced its
+  # program. With false, the problem `server_outdated` asks for `pgproxy restart`.
+  restart_after_update: true
   # How long pgproxy waits for the last primary when the whole cluster starts, or when all
   # standbys are far behind. In a new cluster, it is also the time that a starting server gets
   # before pgproxy chooses the first primary without it. Range: 0 to 24h.

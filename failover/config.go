@@ -78,6 +78,9 @@ type Config struct {
 	SynchronousSite     SynchronousSite   `yaml:"synchronous_site"`
 
 	LogicalSlots cluster.SlotMode `yaml:"logical_slots"`
+
+	// RestartAfterUpdate allows the automatic restart of this host's server after its program has been replaced.
+	RestartAfterUpdate bool `yaml:"restart_after_update"`
 }
 
 // Rule returns the settings for synchronous replication, or nil if pgproxy does not manage it.
@@ -108,5 +111,6 @@ func Default() Config {
 		SlotKeep:    16 << 30,
 
 		Synchronous: SynchronousOff, SynchronousMethod: MethodFirst, SynchronousStandbys: 1, SynchronousSite: SiteAny,
+		RestartAfterUpdate: true,
 	}
 }

@@ -170,6 +170,7 @@ var steps = []func(*pass){
 	markPrimaryUp,
 	markStandbysUp,
 	beginRebuilds,
+	restartUpdatedServers,
 	recordTimelineHistory,
 	manageSyncStandbys,
 	manageLogicalSlots,

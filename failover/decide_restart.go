@@ -55,5 +55,6 @@ func (p *pass) standbyRestartResult(r *cluster.Restart) (over bool, failed strin
 		return true, "the server is not running; see its server log"
 	}
 	o, ready := p.readyObservation(b)
-	return l.Restart.Request == r.Request && l.Server == cluster.ServerStandby && ready && p.followsPrimary(b, o), ""
+	// A delayed standby streams only after its delay, for which an outdated primary cannot wait.
+	return l.Restart.Request == r.Request && l.Server == cluster.ServerStandby && ready && (p.followsPrimary(b, o) || r.AfterUpdate() && l.Delayed), ""
 }

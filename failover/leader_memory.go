@@ -126,7 +126,8 @@ func (k Known) Learn(before, now *cluster.State, at time.Time) Known {
 	status := make(map[string]time.Time, len(now.Backends))
 	for i := range now.Backends {
 		b := &now.Backends[i]
-		if old := before.Backend(b.Name); old != nil && old.Status == b.Status {
+		restarts := now.Restarting(b.Name) && !before.Restarting(b.Name) // the standby may have been waiting already
+		if old := before.Backend(b.Name); old != nil && old.Status == b.Status && !restarts {
 			status[b.Name] = k.Status[b.Name]
 		} else {
 			status[b.Name] = at

@@ -415,6 +415,8 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.WALStalled = seconds(t, value)
 		case "write-hangs":
 			l.WriteHangs = seconds(t, value)
+		case "update": // the server's program has been replaced
+			l.Update = &cluster.Update{Ready: value == "", Installing: value == "installing"}
 		case "delayed":
 			l.Delayed = true
 		case "remote-apply":

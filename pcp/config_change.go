@@ -93,8 +93,10 @@ func (s *Server) changeConfig(ctx context.Context, r *request) error {
 		return r.out.end("the shared configuration already has these values; nothing was changed")
 	}
 	// An absent member of release 1.2.0 would not object, and could not apply the configuration when it returns.
-	if _, set := next.Values["failover.tolerance"]; set && s.deps.Cluster.State().Format < cluster.Release130 {
-		return conflict("failover.tolerance requires all members to run release 1.3.0 or later; see pgproxy watchdog")
+	for _, key := range []string{"failover.tolerance", "failover.restart_after_update"} {
+		if _, set := next.Values[key]; set && s.deps.Cluster.State().Format < cluster.Release130 {
+			return conflict("%s requires all members to run release 1.3.0 or later; see pgproxy watchdog", key)
+		}
 	}
 	if err := s.checkEverywhere(ctx, r, next); err != nil {
 		return conflict("%v; nothing was changed", err)

@@ -16,9 +16,6 @@ import (
 const (
 	// checkRestartVerb is the forwarded request for Deps.CheckRestart.
 	checkRestartVerb = "check-restart"
-	// resumeWithin is how long the progress of an interrupted restart remains valid. After that, the next
-	// command is probably meant for another purpose, and begins again.
-	resumeWithin = 24 * time.Hour
 	// settleWait is how long a restart waits for a server to stream again, or to replay the primary's new
 	// limits. It exceeds the longest time between two attempts of an agent to start its server.
 	settleWait = 2 * time.Minute
@@ -26,7 +23,7 @@ const (
 
 // RestartOptions is the body of the restart command.
 type RestartOptions struct {
-	Pending bool `json:"pending,omitempty"` // restart only the servers on which a setting waits for a restart
+	Pending bool `json:"pending,omitempty"` // restart only the servers on which a setting or an update waits for a restart
 	// AcceptPause is the same as in SwitchoverOptions.
 	AcceptPause bool `json:"accept_pause,omitempty"`
 	// Steps is the plan that the operator has confirmed. If it is not nil, the command fails if its own plan
@@ -162,8 +159,12 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	if err := run.s.checkRestartable(state); err != nil {
 		return plan, err
 	}
+	outdated, _ := run.outdatedServers(ctx, state)
+	if err := run.awaitAutomaticRestarts(ctx); err != nil {
+		return plan, fmt.Errorf("%w; nothing was changed", err)
+	}
 	wait := run.s.deps.Timers.ElectionWait()
-	if state.Restart != nil {
+	if state.Restart != nil || len(outdated) > 0 {
 		wait = settleWait
 	}
 	if err := run.settle(ctx, wait); err != nil {
@@ -174,7 +175,7 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	if err != nil {
 		return plan, fmt.Errorf("%w; nothing was changed", err)
 	}
-	resumes := state.Restart != nil && time.Since(state.Restart.Since) < resumeWithin
+	resumes := state.Restart.Resumable(time.Now())
 	if resumes {
 		plan.Notes = append(plan.Notes, "this continues an interrupted restart")
 	}
@@ -185,6 +186,8 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	}
 	reports, _ := run.s.deps.reports(ctx) // checkServers has just reached every agent
 	mismatches := func(name string) int { return agentReport(reports, state.Backend(name).Agent, name).Mismatches() }
+	outdated, _ = run.outdatedServers(ctx, state)
+	streaming := run.s.streamingStandbys(state)
 	for _, s := range servers {
 		s.differs = mismatches(s.name) > mismatches(state.Primary)
 		s.remote = state.OtherSite(s.name, state.Primary)
@@ -192,6 +195,10 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 		run.started[s.name], run.rejected[s.name] = s.Started, len(s.Rejected)
 		if s.due = len(s.Pending) > 0; s.due {
 			plan.Notes = append(plan.Notes, s.describePending())
+		}
+		if s.outdated = slices.Contains(outdated, s.name); s.outdated {
+			s.due, s.stranded = true, s.name != state.Primary && !slices.Contains(streaming, s.name)
+			plan.Notes = append(plan.Notes, s.name+" needs a restart, because PostgreSQL was updated")
 		}
 		if s.due = s.due || !run.options.Pending && (!resumes || slices.Contains(state.Restart.Due, s.name)); s.due {
 			run.due = append(run.due, s.name)
@@ -206,8 +213,10 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 		plan.Steps = []RestartStep{}
 	}
 	plan.Notes = append(plan.Notes, run.describeLastStep(ctx, plan.Steps, servers)...)
-	// A plan that the operator has confirmed has had its estimate, and the step checks it again.
-	if i := slices.IndexFunc(plan.Steps, func(s RestartStep) bool { return s.Action != restartStandby }); i >= 0 && run.options.Steps == nil {
+	// A plan that the operator has confirmed has had its estimate, and the step checks it again. A standby that cannot
+	// stream allows no estimate before its restart.
+	estimates := run.options.Steps == nil && !slices.ContainsFunc(servers, func(s *restartServer) bool { return s.stranded })
+	if i := slices.IndexFunc(plan.Steps, func(s RestartStep) bool { return s.Action != restartStandby }); i >= 0 && estimates {
 		expected, err := run.preparePause(ctx, plan.Steps[i])
 		if err != nil {
 			return plan, fmt.Errorf("%w; nothing was changed", err)
@@ -287,7 +296,7 @@ func (run *restartRun) await(ctx context.Context, limit time.Duration, why func(
 }
 
 // settle waits for a failover, a switchover or the restart of a standby to end. It then waits up to limit until
-// the primary is up and all standbys are streaming.
+// the primary is up and all standbys are streaming, except those that may need their restart for that.
 func (run *restartRun) settle(ctx context.Context, limit time.Duration) error {
 	if err := run.await(ctx, promoteWait+time.Minute, whyBusy); err != nil {
 		return err
@@ -296,9 +305,10 @@ func (run *restartRun) settle(ctx context.Context, limit time.Duration) error {
 		if state.UpPrimary() == nil {
 			return "no primary is up"
 		}
-		streaming := run.s.streamingStandbys(state)
+		outdated, _ := run.outdatedServers(ctx, state)
+		settled := append(run.s.streamingStandbys(state), outdated...)
 		for i := range state.Backends {
-			if b := &state.Backends[i]; takesPart(b) && b.Name != state.Primary && !slices.Contains(streaming, b.Name) {
+			if b := &state.Backends[i]; takesPart(b) && b.Name != state.Primary && !slices.Contains(settled, b.Name) {
 				return fmt.Sprintf("%s is not streaming from %s (see pgproxy health, or detach it to leave it out)", b.Name, state.Primary)
 			}
 		}

@@ -42,6 +42,8 @@ type restartServer struct {
 	name     string
 	priority int    // failover_priority, or 0 if the server should not become the primary
 	due      bool   // true if the server has to be restarted
+	outdated bool   // the server runs a replaced program, and may be unable to reconnect to a primary
+	stranded bool   // the server is outdated and does not stream
 	differs  bool   // the server's host matches the databases less well than the primary's
 	remote   bool   // the server is at another site than the primary
 	loses    string // names of the logical slots that a switchover to the server would lose
@@ -66,6 +68,9 @@ func (s *restartServer) below(own func(cluster.Limit) uint64, other *restartServ
 // limits, such as max_connections, to be at least as high as the primary's. That holds after every step, and at
 // the end each server runs with the limits of its own files.
 func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartStep, error) {
+	// A stranded standby comes first, so that it can confirm commits while the others restart.
+	stranded := slices.DeleteFunc(slices.Clone(standbys), func(s *restartServer) bool { return !s.stranded })
+	standbys = append(stranded, slices.DeleteFunc(slices.Clone(standbys), func(s *restartServer) bool { return s.stranded })...)
 	if target := switchoverTarget(primary, standbys); primary.due && target != nil {
 		var steps []RestartStep
 		for _, s := range standbys {
@@ -87,7 +92,7 @@ func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartS
 		case !s.due:
 		case lowered < 0:
 			before = append(before, step)
-		case raised < 0:
+		case raised < 0 && !(s.outdated && s.Overrides):
 			after = append(after, step)
 		case s.Overrides:
 			// At the first restart, the agent keeps the limits that are to be lowered at the primary's values.

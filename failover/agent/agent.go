@@ -21,6 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/orphans"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
@@ -61,6 +62,7 @@ type Agent struct {
 	logical     *logical.Keeper
 	synchronous *synchronous.Keeper
 	orphans     orphans.Keeper
+	update      *update.Keeper
 	work        *workWatch
 
 	// These topics belong to the loop and its steps. Each owns its fields, and points back to the Agent.
@@ -238,6 +240,7 @@ func (a *Agent) Local() *cluster.Local {
 	l.WALDirectory = a.server.Layout().WALDirectory
 	a.archive.Report(&l)
 	a.upgrade.report(&l)
+	a.update.Report(&l)
 	l.Shared = a.shared.Report()
 	if l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby {
 		l.Logical = a.logical.Report()
@@ -292,6 +295,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.background.Go(func() { a.logical.Run(ctx) })
 	a.background.Go(func() { a.upgrade.run(ctx) })
 	a.background.Go(func() { a.work.run(ctx) })
+	a.background.Go(func() { a.update.Run(ctx) })
 	if a.deps.Managed {
 		a.background.Go(func() { a.orphans.Run(ctx, a.server.Conn, a.log) })
 	}

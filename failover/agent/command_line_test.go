@@ -38,23 +38,3 @@ func TestOptionsDoNotOutliveTheirReason(t *testing.T) {
 		t.Errorf("pg_ctl restart would use %q, %v", opts, err)
 	}
 }
-
-func TestPackageManagers(t *testing.T) {
-	for command, want := range map[[2]string]bool{
-		{"unattended-upgr", "/usr/bin/python3\x00/usr/bin/unattended-upgrade"}:                                                     true,
-		{"unattended-upgr", "/usr/bin/python3\x00/usr/share/unattended-upgrades/unattended-upgrade-shutdown\x00--wait-for-signal"}: false,
-		{"dpkg", "dpkg\x00--configure"}: true,
-		{"dpkg", ""}:                    false,
-		{"sleep", "sleep\x00dpkg"}:      false,
-	} {
-		dir := t.TempDir()
-		for name, content := range map[string]string{"comm": command[0] + "\n", "cmdline": command[1]} {
-			if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if got := isPackageManager(dir); got != want {
-			t.Errorf("%q is a package manager at work: %t", command, got)
-		}
-	}
-}

@@ -136,6 +136,8 @@ type Bounds struct {
 	SlotKeep    uint64        // failover.slot_keep in bytes; 0 means no limit
 	Synchronous bool          // failover.synchronous is not off
 	Lease       time.Duration // watchdog.lease; 0 means the default
+
+	RestartAfterUpdate bool // failover.restart_after_update
 }
 
 // timers returns the durations that follow from the settings.

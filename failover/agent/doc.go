@@ -39,6 +39,7 @@
 //
 //	archive, logical, settings, synchronous   the keepers; each declares what it needs (keepers.go)
 //	orphans                                   the keeper that ends the sessions of dead members
+//	update                                    the keeper that notices a minor update
 //	local                                     the server's paths, connections and programs; start and stop
 //	autoconf                                  the only writer of postgresql.auto.conf
 //	datadir, disk, poll, query                functions without state
@@ -56,6 +57,7 @@
 //	settings        the shared settings        ticks, State                ctx ends
 //	logical         logical slots, 3 settings  ticks, State                ctx ends
 //	orphans         the members' claims        ticks                       ctx ends
+//	update          the check of a new program ticks                       ctx ends
 //	upgradeKeeper   the work after an upgrade  ticks                       ctx ends
 //	rehearsal       a copy of the schema       Rehearse, one at a time     it is done, or ctx ends
 //	extensions      the databases' extensions  ticks                       ctx ends

@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
@@ -48,6 +49,7 @@ type inspection struct {
 	postmaster     cluster.Postmaster
 	dataDirCreated time.Time // change time of PG_VERSION, the first file of a data directory
 	binaryStamp    string    // identifies the postgres binary; changes when PostgreSQL is updated
+	replaced       bool      // true if the postmaster runs a binary that has been replaced
 }
 
 // inspect observes the local server. It returns within twice agent.timeout, even if the server or its disk
@@ -100,6 +102,7 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	a.postmasterPID.Store(int64(pid))
 	switch {
 	case pid != 0:
+		s.replaced = update.Replaced(pid)
 		if s.postmaster = cluster.PostmasterRunning; datadir.Stopping(dir) {
 			s.postmaster, s.Stopping = cluster.PostmasterStopping, true
 			// A smart shutdown would wait for the agent's connection.

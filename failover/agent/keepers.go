@@ -8,6 +8,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
 	"github.com/pgproxy/pgproxy/internal/claim"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -45,6 +46,12 @@ func (a *Agent) addKeepers() {
 		State: d.State, Changed: d.Changed, Nudge: d.Nudge, Reports: d.Reports,
 		Local: inspected, Confirm: a.confirmSetting, ConnectTo: connectTo, ReadSenders: a.synchronous.ReadSenders,
 		Releases: a.slots.releases,
+	})
+	a.update = update.New(update.Deps{
+		Postmaster: func() int { return int(a.postmasterPID.Load()) },
+		Replaced:   func() bool { return inspected().Update != nil },
+		Enabled:    func() bool { return d.Managed && d.Bounds().RestartAfterUpdate },
+		Installing: update.PackageManagerRunning, Stamp: a.binaryStamp, Idle: a.serverIdle, Check: a.checkUpdate,
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -40,6 +41,7 @@ type loop struct {
 	// runs.
 	dataDirMissingAt time.Time
 	// binaryStamp identifies the postgres binary when the server was last seen running, to detect an update.
+	// It is "" after a shutdown that no package manager can have caused, so that a later update starts nothing.
 	binaryStamp     string
 	noReceiverSince time.Time // since when the standby has had neither primary_conninfo nor a WAL receiver
 	// walRemovedOn identifies the primary that has removed WAL that this standby needs. The value comes from
@@ -262,7 +264,7 @@ func (l *loop) trackChanges(s inspection) {
 			l.mayHaveStopped = false
 		}
 	case cluster.ServerStopped, cluster.ServerMissing, cluster.ServerBusy:
-		v.Updated = l.binaryStamp != "" && s.binaryStamp != l.binaryStamp && !packageManagerRunning()
+		v.Updated = l.binaryStamp != "" && s.binaryStamp != l.binaryStamp && !update.PackageManagerRunning()
 		if v.DownSince.IsZero() {
 			v.DownSince = s.began
 			switch {
@@ -270,6 +272,9 @@ func (l *loop) trackChanges(s inspection) {
 			case s.Clean && l.last.began.Before(l.attachedAt): // The shutdown may have preceded the attach.
 			case s.Clean:
 				l.setStopped(StoppedByOperator)
+				if !update.PackageManagerRunning() && l.a.binaryStamp() == l.binaryStamp {
+					l.binaryStamp = ""
+				}
 			default:
 				v.CrashedAgain, l.crashedAt = s.began.Sub(l.crashedAt) < cluster.CrashWindow, s.began
 			}
@@ -576,6 +581,9 @@ func (l *loop) report() {
 		r.at = time.Now()
 	}
 	r.Postmaster, r.OnlyInPlace = l.last.postmaster, l.last.onlyInPlace
+	if l.last.replaced {
+		r.Update = new(cluster.Update)
+	}
 	if r.Trouble == "" {
 		r.Trouble = l.last.errorText(r.Recovery != 0 && (!r.Rebuilt || r.Replaying))
 	}

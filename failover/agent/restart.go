@@ -95,9 +95,12 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 	return check, nil
 }
 
-// checkStartFiles returns an error if the settings or the HBA file are invalid, or a library to preload is
+// checkStartFiles returns an error if the programs, the settings or the HBA file are invalid, or a library to preload is
 // missing.
 func (a *Agent) checkStartFiles(ctx context.Context, conn query.Conn, options []string) error {
+	if err := a.checkPrograms(ctx); err != nil {
+		return err
+	}
 	libraries, err := a.server.ConfiguredValue(ctx, options, "shared_preload_libraries")
 	if err != nil {
 		return err

@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -63,28 +62,4 @@ func (a *Agent) binaryStamp() string {
 		return ""
 	}
 	return fmt.Sprint(info.Size(), info.ModTime().UnixNano())
-}
-
-// packageManagers are the process names of package managers. A package manager stops the server for an
-// update, and may not start it again.
-var packageManagers = []string{"apt", "apt-get", "aptitude", "dpkg", "unattended-upgr", "dnf", "yum", "rpm", "zypper"}
-
-// packageManagerRunning reports whether one of the packageManagers is running.
-func packageManagerRunning() bool {
-	processes, _ := filepath.Glob("/proc/[0-9]*")
-	return slices.ContainsFunc(processes, isPackageManager)
-}
-
-// isPackageManager reports whether a directory in /proc belongs to a package manager. It excludes
-// unattended-upgrade-shutdown, which always runs and installs nothing. The kernel truncates that name to the
-// same string as unattended-upgrade.
-func isPackageManager(process string) bool {
-	// The process may have exited, and the name is then empty.
-	name, _ := os.ReadFile(filepath.Join(process, "comm"))
-	if !slices.Contains(packageManagers, strings.TrimSpace(string(name))) {
-		return false
-	}
-	command, _ := os.ReadFile(filepath.Join(process, "cmdline"))
-	// A zombie has an empty command line.
-	return len(command) > 0 && !strings.Contains(string(command), "unattended-upgrade-shutdown")
 }

@@ -97,6 +97,7 @@ var imports = map[string]struct {
 	"failover/agent/internal/orphans":     {belowKeepers, keepersApart},
 	"failover/agent/internal/settings":    {belowKeepers, keepersApart},
 	"failover/agent/internal/synchronous": {belowKeepers, keepersApart},
+	"failover/agent/internal/update":      {belowKeepers, keepersApart},
 	"failover/agent/internal/query":       {[]string{"internal/cluster"}, "it uses the connection that its caller passes in"},
 
 	"failover/internal/plan": {[]string{"internal/cluster"}, "the agent's next step follows from the cluster state and its own observations"},

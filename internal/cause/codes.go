@@ -46,6 +46,7 @@ const (
 const (
 	Ordered            Code = "ordered"
 	HostShutdown       Code = "host_shutdown"
+	Updated            Code = "updated"
 	NotSeen            Code = "not_seen"
 	DownAndCannotWrite Code = "down_and_cannot_write"
 	CrashedTwice       Code = "crashed_twice"

@@ -34,6 +34,7 @@ var Wording = map[Code]string{
 	PartnerCannotVote:  "{member} cannot vote",
 	AfterOperation:     "writes have not resumed since the {operation}",
 
+	Updated:        "PostgreSQL was updated",
 	Upgrade:        "upgrade",
 	ReceivedAllWAL: "{standby} has received all WAL",
 	Upgraded:       "the cluster has a new major version now",

@@ -36,6 +36,11 @@ func (e *edit) begin(old *Backend, c Command) error {
 			e.setStatusAndRole(old, StatusDown, RoleUnknown)
 		}
 	case Switchover:
+		if c.Cause.Is(cause.Updated) {
+			if err := e.restartAfterUpdate(c); err != nil {
+				return err
+			}
+		}
 		if err := e.checkTarget(old, c.Target); err != nil {
 			return err
 		}
@@ -84,8 +89,8 @@ func (e *edit) checkTarget(old *Backend, target string) error {
 		return fmt.Errorf("%s is not the primary", old.Name)
 	case t == nil:
 		return fmt.Errorf("no backend %q", target)
-	case t.Name == e.Primary && e.Restart != nil && !e.OnDisk(t.Name):
-		// pgproxy restart restarts the primary in place (see Operation.InPlace).
+	case t.Name == e.Primary && e.Restart != nil && (!e.OnDisk(t.Name) || e.Restart.AfterUpdate()):
+		// A rolling restart restarts the primary in place (see Operation.InPlace).
 	case t.Name == e.Primary:
 		return fmt.Errorf("%s is the primary", t.Name)
 	case e.Shares(old.Name, t.Name):

@@ -282,7 +282,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 func (c Command) requiredFormat() int {
 	switch {
 	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil, c.Kind == KindBegin && c.Override,
-		c.Cause.Is(cause.CrashRecovery), c.CatchUp != nil && (c.CatchUp.Sooner || c.CatchUp.Named):
+		c.Cause.Is(cause.Updated, cause.CrashRecovery), c.CatchUp != nil && (c.CatchUp.Sooner || c.CatchUp.Named):
 		return Release130
 	case c.Sites != nil, c.Chosen != nil && c.Chosen.Rule.OtherSite, c.CatchUp != nil && c.CatchUp.Near:
 		return Release120

@@ -352,6 +352,10 @@ type Local struct {
 	OnlyInPlace string `json:"only_in_place,omitempty"`
 
 	Restart RestartResult `json:"restart,omitzero"` // result of the last restart that pgproxy restart requested
+	// Update is non-nil while the server runs a program that has been replaced on disk. Otherwise OldLibraries names the
+	// replaced libraries that its postmaster has loaded.
+	Update       *Update  `json:"update,omitempty"`
+	OldLibraries []string `json:"old_libraries,omitempty"`
 	// Settings holds the values of the settings that should be the same on all servers, except those that have
 	// their default value. It contains no secrets, and is nil if the settings are unknown.
 	Settings map[string]string `json:"settings,omitzero"`

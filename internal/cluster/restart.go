@@ -5,10 +5,13 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // Restart is the progress of pgproxy restart. It stays in the State after an interruption, so that the next
-// run can continue. The leader and the agents finish the step that has begun, but never begin another one.
+// run can continue. The leader and the agents finish the step that has begun, but begin another one only after
+// a minor update.
 type Restart struct {
 	ID    uint64    `json:"id"` // epoch at which the current run began; never reused
 	Since time.Time `json:"since"`
@@ -18,6 +21,18 @@ type Restart struct {
 	Standby string `json:"standby,omitempty"`
 	Request uint64 `json:"request,omitempty"`
 	Failed  string `json:"failed,omitempty"`
+	// Updated is the server whose restart the leader has last ordered after a minor update. It is empty in an
+	// operator's run, and requires Release130.
+	Updated string `json:"updated,omitempty"`
+}
+
+// resumeWithin is how long the progress of an interrupted restart remains valid. After that, the next
+// command is probably meant for another purpose, and begins again.
+const resumeWithin = 24 * time.Hour
+
+// Resumable reports whether pgproxy restart would continue the run r, which may be nil.
+func (r *Restart) Resumable(now time.Time) bool {
+	return r != nil && !r.AfterUpdate() && now.Sub(r.Since) < resumeWithin
 }
 
 // RestartResult is an agent's report that it has handled the request with the ID Restart.Request.
@@ -50,14 +65,26 @@ func (e *edit) planRestart(c Command) error {
 	return nil
 }
 
+// restartableStandby reports whether b may be restarted as a standby. A standby that cannot stream after an update does
+// not become up without that restart.
+func (s *State) restartableStandby(b *Backend) bool {
+	stranded := s.Format >= Release130 && !b.Rebuild && (b.Status == StatusWaiting || b.Status == StatusDown)
+	return b.Agent != "" && b.Role == RoleStandby && (b.Status == StatusUp || stranded)
+}
+
 // restartStandby takes a standby out of service, so that its agent restarts it. With c.Off it records the
 // result instead. The backend may have been removed by then.
 func (e *edit) restartStandby(c Command) error {
+	if c.Cause.Is(cause.Updated) {
+		if err := e.restartAfterUpdate(c); err != nil {
+			return err
+		}
+	}
 	if e.Restart == nil {
 		return errors.New("no rolling restart is in progress")
 	}
 	r := *e.Restart
-	switch b := e.UpStandby(c.Backend); {
+	switch b := e.Backend(c.Backend); {
 	case c.Off && !e.Restarting(c.Backend):
 		return fmt.Errorf("%s is not being restarted", c.Backend)
 	case c.Off:
@@ -72,7 +99,7 @@ func (e *edit) restartStandby(c Command) error {
 		return fmt.Errorf("%s is under way", e.Operation.Kind.Indefinite())
 	case r.Standby != "":
 		return fmt.Errorf("%s is being restarted", r.Standby)
-	case b == nil || b.Agent == "" || e.UpPrimary() == nil:
+	case b == nil || !e.restartableStandby(b) || e.UpPrimary() == nil:
 		return fmt.Errorf("%s must be a standby with an agent, and it and the primary must be up", c.Backend)
 	default:
 		e.setStatusAndRole(b, StatusWaiting, RoleStandby)

@@ -70,7 +70,7 @@ var rules = []func(*Snapshot) []Finding{
 	recorded, commitsWouldWait, reportsMissing, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall,
-	primary, crashRecovery, stalledWork, slowReplay, servers, members, frequentSilences, refusedClients,
+	primary, crashRecovery, stalledWork, slowReplay, servers, outdatedServers, members, frequentSilences, refusedClients,
 }
 
 // Find returns the current problems and notes.

@@ -287,6 +287,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot update the members in pg_hba.conf"},
 	},
 	{
+		Name: "server_outdated", Public: unchanged,
+		Text:    "PostgreSQL was updated, but the server still runs the old program, so statements can fail; %s",
+		Meaning: "A [minor update](upgrades.md#postgresql-minor-upgrade) has replaced the server's program. The old program may be unable to load the new libraries, such as PL/pgSQL.",
+		Remedy:  "pgproxy restarts the server by itself. If the message says that the restart waits, remove the cause, or run the command that it names.",
+		Alert:   Alert{Level: "warning", For: "5m", Summary: "PostgreSQL on $backend needs a restart after an update"},
+	},
+	{
 		Name: "not_streaming", Public: public.Name,
 		Meaning: "A standby has received no WAL for two minutes. With `failover.synchronous`, it is also reported if it has confirmed none for 13 s.",
 		Remedy:  "Read that standby's server log.",
@@ -457,6 +464,12 @@ var Kinds = []Kind{
 		Meaning: "A changed PostgreSQL setting takes effect only after the server is [restarted](administration.md#rolling-restart).",
 		Remedy:  "Run `pgproxy restart --pending`.",
 		Alert:   Alert{Level: "info", For: "15m", Summary: "PostgreSQL on $backend needs a restart to apply its settings"},
+	},
+	{
+		Name: "libraries_outdated", Severity: Note,
+		Text:    "the server still uses the old version of updated libraries: %s",
+		Meaning: "A library that the server has loaded, such as OpenSSL, has been updated. The server works, but lacks that update's fixes. pgproxy does not restart it for that.",
+		Remedy:  "Run `pgproxy restart` when it is convenient.",
 	},
 	{
 		Name: "host_needed", Severity: Note, Public: unchanged,

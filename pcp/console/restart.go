@@ -43,7 +43,7 @@ the current step. Run the command again within a day to continue with the remain
 			return c.restart(cmd.Context(), client, o, dryRun)
 		},
 	}
-	cmd.Flags().BoolVar(&o.Pending, "pending", false, "restart only the servers on which a changed setting waits for a restart")
+	cmd.Flags().BoolVar(&o.Pending, "pending", false, "restart only the servers on which a changed setting or a minor update waits for a restart")
 	cmd.Flags().BoolVar(&o.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the plan and change nothing")
 	return c.confirmable(cmd)

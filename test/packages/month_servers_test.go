@@ -40,21 +40,14 @@ echo 'deb [trusted=yes] file:/srv/updates ./' >/etc/apt/sources.list`
 
 func (s *site) minorUpgrade() {
 	p := readProcedure(s.t, "upgrades.md", "PostgreSQL minor upgrade")
-	s.makePrimary("h1")
-	upgrade := func(name string) {
-		s.hosts[name].follow("", offerUpdate)
-		s.hosts[name].follow("y\n", p.step(1))
-		s.awaitProtected()
-	}
-	upgrade("h2")
-	upgrade("h3")
-	s.hosts["h1"].follow("", p.step(2))
-	upgrade("h1")
-	s.hosts["h1"].follow("", p.step(4, "restart", "restart --yes"))
+	s.hosts["h1"].run("pgproxy restart --yes") // The package would stop a server that runs in its own unit.
 	s.each(func(m *machine) {
+		m.follow("", offerUpdate)
+		m.follow("y\n", p.step(1))
 		m.awaitOutput("dpkg-query -W postgresql-15", `\+next$`)
 		// The link ends in "(deleted)" if the server still runs the old binary.
 		m.awaitOutput("readlink /proc/$("+postmaster+")/exe", "/postgres$")
+		m.wait("the status is clean", "", p.step(2))
 	})
 }
 

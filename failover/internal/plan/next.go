@@ -118,8 +118,8 @@ type View struct {
 
 	StoppingSince time.Time // when the shutdown was first seen or last advanced; zero if the server is not shutting down
 	Stopped       StopCause
-	// Updated is true if the postgres binary has changed since the server last ran and no package manager is
-	// running.
+	// Updated is true if the postgres binary has changed since a package manager stopped the server, and that package
+	// manager has finished.
 	Updated bool
 	// DownSince is when the server was first seen down. It is zero if the server is running, or if the agent
 	// could not determine how it stopped.

@@ -126,6 +126,10 @@ var provoke = map[string]func(*situation){
 		s.h1.Local.MoreSettings = cluster.Values{"hot_standby_feedback": "on"}
 		s.h2.Local.MoreSettings, s.h2.Local.Delayed = s.h1.Local.MoreSettings, true
 	},
+	"libraries_outdated": func(s *situation) { s.h2.Local.OldLibraries = []string{mark} },
+	"server_outdated": func(s *situation) {
+		s.deps.Managed, s.h2.Local.Server, s.h2.Local.Update = true, cluster.ServerStandby, &cluster.Update{Fault: mark}
+	},
 	"crash_recovery": func(s *situation) {
 		s.h1.Local.Server, s.h1.Local.Work.Kind = cluster.ServerStarting, cluster.WorkCrashRecovery
 	},

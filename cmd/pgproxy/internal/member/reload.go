@@ -208,6 +208,7 @@ func (f *activeConfig) agent() agent.Bounds {
 	return agent.Bounds{
 		FenceAfter: f.Failover.FenceAfter, StartWait: f.Failover.StartWait, RestartWait: f.Failover.RestartWait,
 		SlotKeep: uint64(f.Failover.SlotKeep), Synchronous: f.Failover.Rule() != nil, Lease: f.Timers().Lease(),
+		RestartAfterUpdate: f.Failover.RestartAfterUpdate,
 	}
 }
 

@@ -1,0 +1,112 @@
+package update
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+const (
+	watchInterval = time.Second
+	// quietTime is how long the program must stay unchanged, without a package manager. It covers make install, which
+	// takes no lock, and the gap between two commands of a script.
+	quietTime = 5 * time.Second
+	// checkInterval is the time between two checks of the new program, or of the libraries.
+	checkInterval = 5 * time.Second
+	checkTimeout  = 30 * time.Second
+)
+
+// Deps holds what the Keeper needs from the agent.
+type Deps struct {
+	Postmaster func() int                  // process ID, or 0
+	Replaced   func() bool                 // true if the last inspection has found the program replaced
+	Enabled    func() bool                 // true if the configuration allows the automatic restart
+	Installing func() bool                 // PackageManagerRunning, except in tests
+	Stamp      func() string               // identifies the installed program
+	Idle       func() bool                 // true if the server accepts queries, and no step or operation is running
+	Check      func(context.Context) error // fails if the server would not start again
+}
+
+// Keeper follows an update from the replacement of the program until the server's restart.
+type Keeper struct {
+	deps   Deps
+	latest atomic.Pointer[findings]
+}
+
+// findings is what the Keeper knows about one postmaster.
+type findings struct {
+	pid       int
+	update    cluster.Update
+	libraries []string
+	stamp     string
+	// noticed is when the program was first found replaced, and changed when the installation was last seen to continue.
+	noticed, changed, checked time.Time
+}
+
+// New returns a Keeper.
+func New(deps Deps) *Keeper { return &Keeper{deps: deps} }
+
+// Run watches the server until ctx ends.
+func (k *Keeper) Run(ctx context.Context) {
+	for f := (findings{}); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(watchInterval):
+		}
+		if pid := k.deps.Postmaster(); pid != f.pid {
+			f = findings{pid: pid}
+		}
+		if k.deps.Replaced() {
+			k.follow(ctx, &f)
+		} else if time.Since(f.checked) >= checkInterval {
+			maps, _ := os.ReadFile(fmt.Sprintf("/proc/%d/maps", f.pid)) // The server may be stopped.
+			f = findings{pid: f.pid, libraries: oldLibraries(string(maps)), checked: time.Now()}
+		}
+		k.latest.Store(new(f))
+	}
+}
+
+// follow updates the findings on a server whose program has been replaced.
+func (k *Keeper) follow(ctx context.Context, f *findings) {
+	now := time.Now()
+	if f.noticed.IsZero() {
+		f.noticed = now
+	}
+	if stamp := k.deps.Stamp(); stamp != f.stamp {
+		f.stamp, f.changed = stamp, now
+	}
+	switch {
+	case !k.deps.Enabled():
+		f.update = cluster.Update{Off: true}
+	case k.deps.Installing():
+		f.update, f.changed = cluster.Update{Installing: true}, now
+	case now.Sub(f.changed) < quietTime || !k.deps.Idle():
+		f.update, f.checked = cluster.Update{}, time.Time{}
+	case now.Sub(f.checked) >= checkInterval:
+		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+		defer cancel()
+		f.update = cluster.Update{Ready: true}
+		if err := k.deps.Check(ctx); err != nil {
+			f.update = cluster.Update{Fault: err.Error()}
+		}
+		f.checked = time.Now()
+	}
+}
+
+// Report adds the findings to l. The inspection alone decides whether l.Update is nil, because the leader takes a
+// running server without it as restarted.
+func (k *Keeper) Report(l *cluster.Local) {
+	switch f := k.latest.Load(); {
+	case f == nil || f.pid != k.deps.Postmaster():
+	case l.Update == nil:
+		l.OldLibraries = f.libraries
+	case !f.noticed.IsZero():
+		l.Update = new(f.update)
+		l.Update.For = time.Since(f.noticed)
+	}
+}

@@ -1,0 +1,30 @@
+package failover
+
+import (
+	"slices"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// restartUpdatedServers begins the next restart after a minor update, with a step of pgproxy restart. A failed attempt
+// stays in State.Restart, and so prevents further ones.
+func restartUpdatedServers(p *pass) {
+	r := p.state.Restart
+	if !p.managed() || p.state.Operation != nil || r != nil && r.Standby != "" ||
+		slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool { return p.awaitsReport(b.Name) }) {
+		return
+	}
+	reports, why := p.presentReports(), &cause.Cause{Code: cause.Updated}
+	switch next := reports.PlanUpdate(&p.state, p.in.Now).Next; next {
+	case "":
+		if r.AfterUpdate() && reports.UpdateTookEffect(&p.state) {
+			p.propose(cluster.Command{Kind: cluster.KindRestart, Off: true})
+		}
+	case p.state.Primary:
+		p.propose(cluster.Command{Kind: cluster.KindBegin, Operation: cluster.Switchover, Backend: next, Target: next, Cause: why})
+		finishCheckpointPhase(p) // During an outage, that phase ends at once.
+	default:
+		p.propose(cluster.Command{Kind: cluster.KindRestartStandby, Backend: next, Cause: why})
+	}
+}
