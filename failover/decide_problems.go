@@ -160,7 +160,7 @@ func (p *pass) noReaders() (why string) {
 	return why
 }
 
-// reportStuckRebuilds records a problem for each rebuild that has failed or whose agent is unreachable. The
+// reportStuckRebuilds records a problem for each rebuild that has failed or stalls, or whose agent is unreachable. The
 // rebuild stays pending until it succeeds.
 func reportStuckRebuilds(p *pass) {
 	if p.state.Format < cluster.Release100 || p.state.Operation != nil {
@@ -172,6 +172,13 @@ func reportStuckRebuilds(p *pass) {
 			continue
 		}
 		why := b.Recovery.Failed
+		if l := p.agentReport(b); l != nil {
+			for _, reported := range l.Known() {
+				if reported.Kind == cluster.ProblemRecoveryWaits {
+					why = reported.Detail
+				}
+			}
+		}
 		if b.Agent != "" && p.in.agentGone(b.Agent) && !p.silent(b.Agent) {
 			why = "the agent on its host does not report"
 		}

@@ -330,6 +330,8 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Timeline = uint32(atoi(t, value))
 		case "sys":
 			l.SystemID = uint64(atoi(t, value))
+		case "restore-stalls":
+			l.Task, l.Problems = cluster.TaskRestore, []cluster.LocalProblem{{Kind: cluster.ProblemRecoveryWaits.String(), Detail: "no data"}}
 		case "forked":
 			l.History = []cluster.Fork{{Timeline: l.Timeline - 1, End: cluster.LSN(atoi(t, value))}}
 		case "detached":

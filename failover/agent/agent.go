@@ -77,7 +77,7 @@ type Agent struct {
 	// checkpointRequests carries the requests of Checkpoints to the main loop, which replies with the series.
 	checkpointRequests chan chan *checkpointRun
 
-	stallTimeout time.Duration // see plan.View.StallTimeout; only tests set it
+	stallTimeout time.Duration // replaces plan.ReplayStallTimeout and commandStallTimeout; only tests set it
 
 	restoreCommand *autoconf.Override // empties restore_command
 	// restoreCommandMu keeps the housekeeping from putting restore_command back just as a step has found it empty.
@@ -240,6 +240,7 @@ func (a *Agent) Local() *cluster.Local {
 	l.WALDirectory = a.server.Layout().WALDirectory
 	a.archive.Report(&l)
 	a.upgrade.report(&l)
+	a.restorer.report(&l)
 	a.update.Report(&l)
 	l.Shared = a.shared.Report()
 	if l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
@@ -41,10 +42,11 @@ func (e *unusableError) Unwrap() error { return e.err }
 func unusable(format string, args ...any) error { return &unusableError{fmt.Errorf(format, args...)} }
 
 // restorer fills a data directory with agent.rebuild_command (S9). The command runs in the background, so that it
-// continues while a failover interrupts the rebuild step. Only steps use the fields, and they run one at a time.
+// continues while a failover interrupts the rebuild step. Only steps use run, and they run one at a time.
 type restorer struct {
-	a   *Agent
-	run *restoreRun // nil if the command has not been started for the recorded rebuild
+	a       *Agent
+	run     *restoreRun // nil if the command has not been started for the recorded rebuild
+	stalled atomic.Bool // see watch
 }
 
 // restoreRun holds all attempts of the command for one rebuild.
@@ -170,8 +172,11 @@ func (r *restorer) attempt(ctx context.Context, dir string, inPlace bool) error 
 			return err
 		}
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	err := run.Command{
 		Args: r.a.cfg.RebuildCommand, Dir: r.a.files.dir, Env: append(r.a.server.ArchiveEnvironment(), "PGDATA="+dir), EndGroup: true,
+		OnGroup: func(id int) { r.a.background.Go(func() { r.watch(ctx, id, dir) }) },
 	}.Run(ctx)
 	if inPlace { // The tool may have reset the permissions.
 		err = errors.Join(err, datadir.SetStartable(dir, false))

@@ -245,7 +245,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "recovery_waits", Public: public.Text,
-		Meaning: "A rebuild cannot start or has failed.",
+		Meaning: "A rebuild cannot start or has failed, or `agent.rebuild_command` has made no progress for two minutes.",
 		Remedy:  "Remove the cause in the message, or cancel the rebuild with `pgproxy detach`.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend cannot be rebuilt"},
 	},

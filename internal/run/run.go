@@ -44,6 +44,9 @@ type Command struct {
 	DiscardStdout bool // an error includes only the standard error
 	EndWithParent bool // the kernel kills the program, but not its children, if pgproxy dies
 	EndGroup      bool // the whole process group is killed when the program exits, or if pgproxy dies
+
+	// OnGroup is called with the ID of that group before the program starts, unless it is nil. It requires EndGroup.
+	OnGroup func(id int)
 }
 
 // Run runs the command and waits for its exit. After Timeout, or when ctx ends, it kills the command's process
@@ -73,7 +76,7 @@ func (c Command) Run(ctx context.Context) error {
 	}()
 	cmd := c.cmd(ctx, w)
 	if c.EndGroup {
-		err = With(c.Keep, func() error { return runWatched(cmd) })
+		err = With(c.Keep, func() error { return c.runWatched(cmd) })
 	} else {
 		err = With(c.Keep, cmd.Run)
 	}
@@ -117,7 +120,7 @@ func (c Command) cmd(ctx context.Context, output *os.File) *exec.Cmd {
 
 // runWatched runs cmd in the process group of a shell that kills the group when its input ends. The kernel closes
 // that pipe if pgproxy dies.
-func runWatched(cmd *exec.Cmd) error {
+func (c Command) runWatched(cmd *exec.Cmd) error {
 	watcher := exec.Command("/bin/sh", "-c", "trap '' HUP INT TERM; read _; kill -KILL 0")
 	watcher.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	// watcher keeps the pipe open until Wait.
@@ -129,6 +132,9 @@ func runWatched(cmd *exec.Cmd) error {
 	}
 	cmd.SysProcAttr.Pgid = watcher.Process.Pid
 	cmd.Cancel = func() error { return syscall.Kill(-watcher.Process.Pid, syscall.SIGKILL) }
+	if c.OnGroup != nil {
+		c.OnGroup(watcher.Process.Pid)
+	}
 	err := cmd.Run()
 	// The group exists until Wait, which reports only this kill.
 	_ = cmd.Cancel()

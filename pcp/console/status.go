@@ -213,8 +213,8 @@ func (s clusterStatus) hasLineFor(p pcp.Problem, all []pcp.Problem) bool {
 	switch {
 	case s.CutOff != nil: // only the member's own interfaces and fence agent are known, and they may be the cause
 		return p.Kind == "no_carrier" || p.Kind == "gateway_unreachable" || p.Kind == "two_hosts_unready"
-	case p.Kind == "recovery_waits": // the table shows the task while the agent is retrying the rebuild
-		return s.Tasks[p.Node] == ""
+	case p.Kind == "recovery_waits": // the table shows the task while the agent is retrying the rebuild, but not that a restore stalls
+		return s.Tasks[p.Node] == "" || s.Tasks[p.Node] == "restore"
 	case slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Name == p.Node && n.Status == "quarantine" }):
 		return true // no other line says why a restored primary is not replaced
 	case p.Kind == "not_replaced" && s.Watchdog.Outage != nil: // a primary that runs or is in a failover has no node_down
