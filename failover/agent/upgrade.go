@@ -22,8 +22,10 @@ import (
 // knows the programs.
 type upgradeKeeper struct {
 	a *Agent
-	// archiving empties the archive settings of a new primary until Plan.BeforeArchiving has succeeded.
+	// archiving empties the archive settings of each upgraded server until Plan.BeforeArchiving has succeeded on the primary.
 	archiving *autoconf.Override
+	// held and oldWAL are the last results of noteArchiveWork. A report must not wait for the disk.
+	held, oldWAL atomic.Bool
 	// failure is the last error of beginArchiving, or nil.
 	failure   atomic.Pointer[string]
 	analyzing atomic.Bool // see beginAnalysis
@@ -52,6 +54,7 @@ func (k *upgradeKeeper) path(name string) string {
 func (k *upgradeKeeper) load() error {
 	p, err := pgupgrade.ReadPlan(k.a.deps.DataDir)
 	k.a.server.UsePaths(p.Current(k.a.cfg.Paths()), p.CurrentLog(k.a.cfg.Paths(), k.a.cfg.LogFile))
+	k.noteArchiveWork()
 	return err
 }
 
@@ -226,6 +229,9 @@ func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f 
 	if err := errors.Join(h.ConvertFiles(a.files.configurationCopy()), a.shared.Convert(h.CarryOver), a.server.SaveLayout(l)); err != nil {
 		return err
 	}
+	if err := k.holdArchiving(h, a.files.configurationCopy()); err != nil {
+		return err
+	}
 	h.Switched = true
 	if err := h.Write(a.deps.DataDir); err != nil {
 		return err
@@ -243,16 +249,14 @@ func (k *upgradeKeeper) install(h *pgupgrade.Host) error {
 	if k.a.server.Layout().ArchiveMode == "off" {
 		return nil
 	}
-	if h.BeforeArchiving != "" {
-		if err := k.archiving.SetStopped(h.New.Data, archive.Off); err != nil {
-			return err
-		}
+	if err := k.holdArchiving(h, h.New.Data); err != nil {
+		return err
 	}
 	// No server archives the named file, so only a base backup closes this hole.
 	return k.a.archive.RecordHole(fmt.Sprintf("backups from before the upgrade to PostgreSQL %d cannot use the new WAL", h.To), "FFFFFFFF.history")
 }
 
-// run does the work that follows the start of an upgraded primary, until ctx ends.
+// run does the work that follows the start of an upgraded server, until ctx ends.
 func (k *upgradeKeeper) run(ctx context.Context) {
 	// A rehearsal's servers outlive a killed pgproxy.
 	if h, err := k.host(0, nil); err == nil && k.busy.TryLock() {
@@ -266,7 +270,7 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 		case <-time.After(wait):
 		}
 		wait = inspectInterval
-		if !k.archiving.Active() && !disk.Exists(k.path(pgupgrade.OldWALRecord)) {
+		if k.noteArchiveWork(); !k.held.Load() && !k.oldWAL.Load() {
 			k.failure.Store(nil) // pgproxy upgrade finish may have given up the WAL.
 			if !disk.Exists(k.path("analyze")) {
 				continue
@@ -299,8 +303,9 @@ func (k *upgradeKeeper) beginAnalysis(ctx context.Context, h *pgupgrade.Host) {
 	}
 }
 
-// report adds the failure of beginArchiving to l.
+// report adds the remaining work of beginArchiving and its failure to l.
 func (k *upgradeKeeper) report(l *cluster.Local) {
+	l.ArchivingHeld, l.OldWALWaits = k.held.Load(), k.oldWAL.Load()
 	if failure := k.failure.Load(); failure != nil {
 		l.Trouble = *failure
 	}

@@ -427,6 +427,10 @@ type Local struct {
 	// Archived describes which WAL the server has archived as a primary. It is set for the current or a
 	// former primary that archives its WAL.
 	Archived *Archived `json:"archived,omitempty"`
+	// ArchivingHeld is true after a major upgrade until the agent knows that the command of --before-archiving has
+	// succeeded. OldWALWaits is true while the host has WAL of the old version to archive.
+	ArchivingHeld bool `json:"archiving_held,omitempty"`
+	OldWALWaits   bool `json:"old_wal_waits,omitempty"`
 	// CrashedAgain is true if a primary on a DRBD disk has crashed twice within CrashWindow. The agent then
 	// leaves it stopped, so that the other host takes over.
 	CrashedAgain bool `json:"crashed_again,omitempty"`

@@ -83,6 +83,7 @@ func TestMajorSharedSettings(t *testing.T) {
 	h1.awaitArchived("/tmp/17")
 	h1.run("! ls /var/lib/postgresql/15/main/pg_wal/archive_status/*.ready && ls /tmp/15 | diff - /tmp/17/before && ls /tmp/15/" + last)
 	s.onServers(func(m *machine) {
+		m.wait("the server has its archive_command", "", locally("app", "SHOW archive_command")+" | grep /tmp/17")
 		if got, want := m.sql("postgres", "SHOW ssl_ca_file; SHOW archive_command"), "/etc/postgresql/17/main/root.crt\n"+archiveTo("/tmp/17")+"\n"; got != want {
 			t.Errorf("a server has the settings %q, want %q", got, want)
 		}
@@ -99,6 +100,35 @@ func TestMajorSharedSettings(t *testing.T) {
 	h1.sql("postgres", "ALTER ROLE app IN DATABASE app RESET dynamic_library_path")
 	s.finish()
 	s.checkAndFailOver()
+}
+
+// TestMajorSwitchoverBeforeArchiving changes the primary while the old archive still fails. The command must run once, on
+// the new primary, and after the old version's last WAL is archived.
+func TestMajorSwitchoverBeforeArchiving(t *testing.T) {
+	pgtest.Long(t)
+	t.Parallel()
+	s := newArchivingSite(t)
+	h1, h2, h3 := s.hosts["h1"], s.hosts["h2"], s.hosts["h3"]
+	s.prepare(17, "--before-archiving 'mkdir /tmp/17/before' --set archive_command='"+archiveTo("/tmp/17")+"'")
+	s.awaitHealthy()
+	h1.sql("app", "INSERT INTO log VALUES ('last')")
+	h1.run("chmod 500 /tmp/15")
+	if out, err := s.upgrade("h3", "17", func(string) bool { return true }); err != nil {
+		t.Fatalf("pgproxy upgrade: %v\n%s", err, out)
+	}
+	s.version = 17
+	s.awaitStreaming()
+	h1.run("pgproxy promote h2")
+	h2.wait("the command waits for the old WAL", "", "echo $(pgproxy status) | tee /dev/stderr | grep 'waits until h1 has archived'")
+	h2.run("! ls /tmp/17 | grep .")
+	h1.run("chmod 700 /tmp/15")
+	h2.awaitArchived("/tmp/17")
+	h2.run("ls /tmp/17/before")
+	for _, m := range []*machine{h1, h3} {
+		m.wait("the standby has its archive_command", "", locally("app", "SHOW archive_command")+" | grep /tmp/17")
+		m.run("! ls /tmp/17/before")
+	}
+	s.finish()
 }
 
 // slowBackups makes the base backups of version 17 crawl while the file /var/lib/postgresql/slow exists.

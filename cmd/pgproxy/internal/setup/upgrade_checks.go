@@ -25,6 +25,9 @@ import (
 // archivingWait is how long pgproxy upgrade finish --lose-wal waits for the agent's next attempt at --before-archiving.
 const archivingWait = time.Minute
 
+// standbyLag is how long a standby's agent may need to learn that this command has succeeded on the primary.
+const standbyLag = 5 * time.Second
+
 // archiveSteps returns an error while the agent has work left on the WAL archives. With LoseWAL, it returns the step that
 // gives up the old version's WAL instead.
 func (c *FinishUpgrade) archiveSteps(h upgradeHost) ([]Step, error) {
@@ -38,6 +41,9 @@ func (c *FinishUpgrade) archiveSteps(h upgradeHost) ([]Step, error) {
 	wal := filepath.Join(h.plan.Old.Data, "pg_wal")
 	switch {
 	case !h.plan.Switched || !pgupgrade.Pending(dataDir, pgupgrade.OldWALRecord):
+		for limit := time.Now().Add(standbyLag); commandDone() != nil && time.Now().Before(limit); {
+			time.Sleep(time.Second / 4)
+		}
 		return nil, commandDone()
 	case !c.LoseWAL:
 		return nil, fmt.Errorf("the last WAL of PostgreSQL %d in %s is not archived yet; see pgproxy status, or give it up with --lose-wal", h.plan.From, wal)
