@@ -262,6 +262,13 @@ groups:
         annotations:
           summary: "{{ $labels.member }} cannot update the members in pg_hba.conf"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
+      - alert: PgproxyServerOutdated
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="server_outdated"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "PostgreSQL on {{ $labels.backend }} needs a restart after an update"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyNotStreaming
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="not_streaming"}) == 1
         for: 1m
@@ -356,6 +363,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The WAL archive may have a gap: take a new base backup"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
+      - alert: PgproxyForeignTimeline
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="foreign_timeline"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The WAL archive has a timeline that does not belong to the cluster"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
       - alert: PgproxyArchiveBacklog
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="archive_backlog"}) == 1

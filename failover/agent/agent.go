@@ -21,6 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/orphans"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/timelines"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -61,6 +62,7 @@ type Agent struct {
 	shared      *settings.Keeper
 	logical     *logical.Keeper
 	synchronous *synchronous.Keeper
+	timelines   *timelines.Keeper
 	orphans     orphans.Keeper
 	update      *update.Keeper
 	work        *workWatch
@@ -79,7 +81,7 @@ type Agent struct {
 
 	stallTimeout time.Duration // replaces plan.ReplayStallTimeout and commandStallTimeout; only tests set it
 
-	restoreCommand *autoconf.Override // empties restore_command
+	restoreCommand *autoconf.Override // empties or filters restore_command
 	// restoreCommandMu keeps the housekeeping from putting restore_command back just as a step has found it empty.
 	restoreCommandMu sync.Mutex
 
@@ -239,6 +241,7 @@ func (a *Agent) Local() *cluster.Local {
 	}
 	l.WALDirectory = a.server.Layout().WALDirectory
 	a.archive.Report(&l)
+	a.timelines.Report(&l)
 	a.upgrade.report(&l)
 	a.restorer.report(&l)
 	a.update.Report(&l)
@@ -299,6 +302,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.background.Go(func() { a.update.Run(ctx) })
 	if a.deps.Managed {
 		a.background.Go(func() { a.orphans.Run(ctx, a.server.Conn, a.log) })
+		a.timelines.Load()
+		a.background.Go(func() { a.timelines.Run(ctx) })
 	}
 	l := newLoop(a)
 	return l.run(ctx)
@@ -397,8 +402,8 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 		a.problems.testLogin(ctx, state)
 		err = errors.Join(err, a.removeOverrides(ctx, s.State == cluster.ServerPrimary))
 	}
-	if s.State == cluster.ServerPrimary || s.Streaming && s.Timeline == state.Timeline {
-		err = errors.Join(err, a.reenableRestore(ctx))
+	if s.State == cluster.ServerPrimary || s.Streaming && s.Timeline == state.Timeline || !a.restoreCommand.Active() {
+		err = errors.Join(err, a.reenableRestore(ctx, &s))
 	}
 	err = errors.Join(err, a.saveLayout(s), local.ForgetOwnOptions(a.server.DataDir()))
 	outdated := a.problems.restarted.Swap(false) && len(a.problems.missingPrerequisites) > 0
@@ -416,8 +421,8 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 		gone, checkErr := a.walRemovedOn(ctx, source, s.End, s.Timeline, s.layout.Segment)
 		// The agent has disabled restore_command, but the archive may still have the WAL. Enable the command
 		// again before declaring the WAL lost.
-		if gone && a.restoreCommand.Active() {
-			return false, errors.Join(err, a.reenableRestore(ctx))
+		if gone && a.restoreEmptied() {
+			return false, errors.Join(err, a.reenableRestore(ctx, &s))
 		}
 		return gone, errors.Join(err, checkErr)
 	}

@@ -214,7 +214,7 @@ func TestSwitchoverNeedsNoArchive(t *testing.T) {
 		return
 	}
 	hangs := filepath.Join(t.TempDir(), "hangs")
-	command := fmt.Sprintf("test -e %[1]s && touch %[1]s.asked && sleep 600; false", hangs)
+	command := fmt.Sprintf("test -e %[1]s && { test %%p = pg_wal/pgproxy_fetched || touch %[1]s.asked; sleep 600; }; false", hangs)
 	w := archiveWorld{world: newWorld(t, pgtest.Options{Standbys: 2, Settings: map[string]string{"restore_command": command}})}
 	w.hosts["h2"].waitStreaming("h1")
 	w.hosts["h3"].waitStreaming("h1")

@@ -38,6 +38,7 @@
 // This package has the loop and its steps. The packages below internal/ cannot name Agent:
 //
 //	archive, logical, settings, synchronous   the keepers; each declares what it needs (keepers.go)
+//	timelines                                 the keeper that knows the foreign timelines in the archive
 //	orphans                                   the keeper that ends the sessions of dead members
 //	update                                    the keeper that notices a minor update
 //	local                                     the server's paths, connections and programs; start and stop
@@ -53,6 +54,7 @@
 //	housekeeping    slots, the saved layout    Run, one at a time          it is done; at most 10 s
 //	synchronous     synchronous_standby_names  ticks, State                ctx ends
 //	archive         kept WAL, archive position ticks, State                ctx ends
+//	timelines       the foreign timelines      ticks, a start              ctx ends
 //	walComparer     the last WAL comparison    inspections                 ctx ends
 //	settings        the shared settings        ticks, State                ctx ends
 //	logical         logical slots, 3 settings  ticks, State                ctx ends

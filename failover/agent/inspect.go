@@ -291,6 +291,8 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 			r.Fail(err)
 		}
 		s.Timeline = uint32(tli)
+		// The standbys fetch the history files as soon as the promotion is reported.
+		s.err = a.timelines.Complete(s.Timeline)
 	} else {
 		s.State, s.End, s.Replayed = cluster.ServerStandby, max(receivedTo, replayed), replayed
 		s.Follows = a.upstreamBackend(conninfo, slot)

@@ -8,6 +8,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/timelines"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
 	"github.com/pgproxy/pgproxy/internal/claim"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -25,6 +26,16 @@ func (a *Agent) addKeepers() {
 		Server: s, Conn: s.Conn, AutoConf: s.AutoConf, Log: a.log,
 		State: d.State, Changed: d.Changed, Nudge: d.Nudge, Local: inspected, Agents: a.agentReports,
 		Rewinding: func() bool { return a.files.marked(s.DataDir()) },
+	})
+	a.timelines = timelines.New(timelines.Deps{
+		Backend: d.Backend, Server: s, Log: a.log, State: d.State, Confirm: a.confirmSetting,
+		Idle: a.serverIdle, Agents: a.agentReports, ArchivedTo: a.archive.KeepFrom,
+		Command: func(ctx context.Context) (string, error) {
+			if a.upgrade.held.Load() { // The command may still read the old version's archive.
+				return "", nil
+			}
+			return a.ownRestoreCommand(ctx)
+		},
 	})
 	a.shared = settings.New(settings.Deps{
 		Managed: d.Managed, RecordFile: s.StateFile("shared_settings.json"),

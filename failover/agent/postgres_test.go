@@ -42,6 +42,7 @@ type world struct {
 	// probed.
 	syncNames atomic.Pointer[string]
 	began     time.Time
+	skipped   uint32 // how many timeline numbers a promotion must skip
 }
 
 // host is one server and its agent.
@@ -383,7 +384,7 @@ func (w *world) adopt(to string) {
 	w.t.Helper()
 	state := w.log.State()
 	l := w.hosts[to].wait("promoted", func(l *cluster.Local) bool { return l.Operation == state.Operation.ID && l.Promoted })
-	if l.Timeline != state.Timeline+1 || len(l.History) == 0 || l.History[len(l.History)-1].Timeline != state.Timeline {
+	if l.Timeline != state.Timeline+1+w.skipped || len(l.History) == 0 || l.History[len(l.History)-1].Timeline != state.Timeline {
 		w.t.Fatalf("promoted: timeline %d, history %v", l.Timeline, l.History)
 	}
 	w.do(cluster.Command{Kind: cluster.KindAdoptPrimary, Backend: to, Timeline: l.Timeline, SystemID: l.SystemID, History: l.History})

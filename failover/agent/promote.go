@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
@@ -39,8 +37,8 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	if _, err := query.Row(ctx, a.server.Conn, "SELECT 1"); err != nil {
 		return fmt.Errorf("promote: %w", err)
 	}
-	if err := a.reserveRecordedTimeline(); err != nil {
-		return err
+	if err := a.reserveTimelines(t.timeline); err != nil {
+		return fmt.Errorf("promote: %w", err)
 	}
 	a.archive.MarkOldSegmentsDone()
 	if chosen := t.state.Operation.Chosen; chosen != nil {
@@ -163,26 +161,4 @@ func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
 	names.Names[own] = old
 	a.log.Info("replacing this server with the old primary in synchronous_standby_names", "before", row[0], "now", names.String())
 	return a.server.AutoConf.Apply(ctx, autoconf.Set("synchronous_standby_names", names.String()))
-}
-
-// reserveRecordedTimeline writes the history file of the cluster's current timeline into pg_wal if it is
-// missing. A promotion picks the first timeline number that has no history file (findNewestTimeLine in
-// xlog.c). A standby that never followed the last primary would otherwise reuse that primary's number.
-func (a *Agent) reserveRecordedTimeline() error {
-	state := a.deps.State()
-	if state.Timeline < 2 || len(state.History) == 0 {
-		return nil
-	}
-	path := filepath.Join(a.server.DataDir(), "pg_wal", fmt.Sprintf("%08X.history", state.Timeline))
-	if disk.Exists(path) {
-		return nil
-	}
-	var text strings.Builder
-	for _, f := range state.History {
-		fmt.Fprintf(&text, "%d\t%s\tknown to the cluster\n", f.Timeline, f.End)
-	}
-	if err := disk.WriteData(path, []byte(text.String())); err != nil {
-		return fmt.Errorf("promote: %w", err)
-	}
-	return nil
 }

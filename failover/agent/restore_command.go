@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"math"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -14,6 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // A standby runs restore_command when it starts and whenever its stream breaks. That can get in the way:
@@ -24,7 +28,8 @@ import (
 //     cluster.
 //
 // In these situations the agent empties restore_command. It restores the setting when the server streams, is
-// the primary, or needs WAL that the primary no longer has.
+// the primary, or needs WAL that the primary no longer has. While a foreign timeline is known, a standby gets the
+// setting with a filter (package timelines).
 
 // reloadsRestoreCommand is the first PostgreSQL version in which restore_command can be changed without a
 // restart.
@@ -42,6 +47,9 @@ func (a *Agent) startWithArchive(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := a.hideForeignTimelines(ctx); err != nil {
+		a.log.Warn("could not hide foreign timelines from the standby", "err", err)
+	}
 	err := a.start(ctx)
 	if err == nil || ctx.Err() != nil {
 		return err
@@ -53,6 +61,50 @@ func (a *Agent) startWithArchive(ctx context.Context) error {
 	}
 	a.log.Warn("the standby failed to start; retrying without restore_command", "err", err)
 	return a.start(ctx)
+}
+
+// hideForeignTimelines keeps the stopped server from choosing a foreign timeline when it starts as a standby.
+func (a *Agent) hideForeignTimelines(ctx context.Context) error {
+	if !a.deps.Managed {
+		return nil
+	}
+	command, err := a.ownRestoreCommand(ctx)
+	if state := a.deps.State(); command != "" && !a.restoreEmptied() {
+		if state.Primary != a.deps.Backend {
+			a.timelines.Refresh(ctx)
+		}
+		switch filter := a.timelines.Filter(); {
+		case a.timelines.LacksSkip(state) && !a.restoreCommand.Active() && !disk.Exists(a.files.path(replayRecord)):
+			err = a.restoreCommand.SetStopped(a.server.DataDir(), noRestoreCommand)
+		case filter != "":
+			err = a.restoreCommand.SetStopped(a.server.DataDir(), autoconf.Set("restore_command", filter+command))
+		}
+	}
+	return errors.Join(err, a.timelines.Discard(math.MaxUint64))
+}
+
+// reserveTimelines calls Reserve, after any housekeeping run that would discard its files.
+func (a *Agent) reserveTimelines(own uint32) error {
+	a.restoreCommandMu.Lock()
+	defer a.restoreCommandMu.Unlock()
+	return a.timelines.Reserve(own)
+}
+
+// ownRestoreCommand returns the restore_command that the operator has set in the server's files.
+func (a *Agent) ownRestoreCommand(ctx context.Context) (string, error) {
+	if entry, err := a.restoreCommand.Previous(ctx, "restore_command"); entry.Set || err != nil {
+		return entry.Value, err
+	}
+	settings, err := pgconf.Read(cmp.Or(a.server.ConfigFile(), filepath.Join(a.server.DataDir(), "postgresql.conf")))
+	return settings["restore_command"], err
+}
+
+// restoreEmptied reports whether the agent has emptied restore_command.
+func (a *Agent) restoreEmptied() bool { return a.restoreOverriddenWith("") }
+
+func (a *Agent) restoreOverriddenWith(command string) bool {
+	file, _ := a.server.AutoConf.Read() // The next change of the file reports an error.
+	return a.restoreCommand.Active() && file["restore_command"] == autoconf.Value(command)
 }
 
 // removeNewerHistories removes the history files of timelines that are newer than the cluster's timeline.
@@ -107,15 +159,35 @@ func (a *Agent) disableRestoreForSwitchover(ctx context.Context) {
 	}
 }
 
-// reenableRestore restores restore_command on the running server if the agent has emptied it. It does nothing
-// during a failover or switchover.
-func (a *Agent) reenableRestore(ctx context.Context) error {
+// reenableRestore gives the running server s its own restore_command, and hides foreign timelines from a standby. It
+// does nothing during a failover or switchover.
+func (a *Agent) reenableRestore(ctx context.Context, s *inspection) error {
 	a.restoreCommandMu.Lock()
 	defer a.restoreCommandMu.Unlock()
 	if a.deps.State().Operation != nil {
 		return nil
 	}
-	return a.restoreCommand.Undo(ctx)
+	if s.State == cluster.ServerPrimary || s.Timeline > a.deps.State().Timeline {
+		return a.restoreCommand.Undo(ctx)
+	}
+	return errors.Join(a.filterRestore(ctx), a.timelines.Discard(s.Replayed))
+}
+
+// filterRestore sets the running standby's own restore_command, with the filter if one is needed.
+func (a *Agent) filterRestore(ctx context.Context) error {
+	filter := a.timelines.Filter()
+	if filter == "" {
+		return a.restoreCommand.Undo(ctx)
+	}
+	switch command, err := a.ownRestoreCommand(ctx); {
+	case err != nil || a.restoreOverriddenWith(filter+command):
+		return err
+	case command == "":
+		return a.restoreCommand.Undo(ctx)
+	default:
+		a.log.Info("changing restore_command, so that the standby finds no foreign timeline", "prefix", filter)
+		return a.restoreCommand.Set(ctx, autoconf.Set("restore_command", filter+command))
+	}
 }
 
 // killHungRestore kills a restore_command that has been running for restoreCommandTimeout. That also shuts

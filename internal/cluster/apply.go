@@ -428,10 +428,11 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 		e.moveSlots(c.Timeline, recorded != "" && recorded != b.Name || c.Renew && e.Replaced == c.SystemID)
 	}
 	e.withdrawAcceptedLoss()
+	keepsHistory := c.Timeline == e.historyTimeline()
 	e.Timeline, e.SystemID, e.Operation, e.Logs = c.Timeline, c.SystemID, nil, nil
 	e.recordPrimaryTerm(b.Name)
 	e.initDiskOwner()
-	if len(c.History) > 0 || e.History != nil && c.Timeline != e.historyTimeline() {
+	if len(c.History) > 0 || !keepsHistory {
 		e.History = slices.Clone(c.History)
 	}
 	e.addEvent(Event{Kind: EventPrimary, Backend: b.Name, Detail: fmt.Sprint(c.Timeline), Reason: c.Reason, Cause: c.Cause})
@@ -496,10 +497,12 @@ func (e *edit) recordPrimaryTerm(backend string) {
 	e.PrimaryTerms = next[max(len(next)-maxPrimaryTerms, 0):]
 }
 
-// historyTimeline returns the timeline that State.History belongs to, assuming that it directly follows the
-// last timeline in the history. It returns 0 if the history is empty. If a timeline number was skipped, the
-// result is too low, and the caller discards the history.
+// historyTimeline returns the timeline that State.History belongs to. Below Release130, or without a recorded timeline, it
+// assumes that no number was skipped. The result can then be too low, and the caller discards the history.
 func (e *edit) historyTimeline() uint32 {
+	if e.Format >= Release130 && e.Timeline != 0 {
+		return e.Timeline
+	}
 	if n := len(e.History); n > 0 {
 		return e.History[n-1].Timeline + 1
 	}

@@ -427,6 +427,8 @@ type Local struct {
 	// Archived describes which WAL the server has archived as a primary. It is set for the current or a
 	// former primary that archives its WAL.
 	Archived *Archived `json:"archived,omitempty"`
+	// ForeignTimelines holds the history files that the agent has found in the WAL archive above the cluster's timeline.
+	ForeignTimelines map[uint32][]byte `json:"foreign_timelines,omitempty"`
 	// ArchivingHeld is true after a major upgrade until the agent knows that the command of --before-archiving has
 	// succeeded. OldWALWaits is true while the host has WAL of the old version to archive.
 	ArchivingHeld bool `json:"archiving_held,omitempty"`

@@ -67,7 +67,7 @@ type Finding struct {
 
 // rules lists the rules in the order in which status shows their findings.
 var rules = []func(*Snapshot) []Finding{
-	recorded, commitsWouldWait, reportsMissing, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, primaryNeeds, hostsDiffer,
+	recorded, commitsWouldWait, reportsMissing, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, foreignTimeline, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall,
 	primary, crashRecovery, stalledWork, slowReplay, servers, outdatedServers, members, frequentSilences, refusedClients,

@@ -387,6 +387,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "The WAL archive may have a gap: take a new base backup"},
 	},
 	{
+		Name: "foreign_timeline", Public: public.Timeline,
+		Text:    "the WAL archive has timeline %s, which does not belong to the cluster, and a restore can follow it; stop the server that archives it, and then switch over with pgproxy promote",
+		Meaning: "Another server, such as a restored copy, has archived a [timeline with a higher number](backups.md#foreign-timelines) than the cluster's.",
+		Remedy:  "Stop that server's archiving. Then run a switchover, which skips the number.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "The WAL archive has a timeline that does not belong to the cluster"},
+	},
+	{
 		Name:    "archive_backlog",
 		Meaning: "WAL from before the last change of the primary has been waiting for the archive for 45 s.",
 		Remedy:  "Correct the error in the message. See [Archive problems](backups.md#archive-problems).",

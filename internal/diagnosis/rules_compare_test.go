@@ -66,6 +66,18 @@ func TestDifferences(t *testing.T) {
 			},
 			[]string{finding("h1 note=false", "primary_lacks", "the extension vector, the file german.stop of database shop")},
 		},
+		"the archive has foreign timelines": {
+			func(s *cluster.State, h1, h2, _ *cluster.Report) {
+				s.Timeline, h1.Local.ForeignTimelines, h2.Local.ForeignTimelines = 1, map[uint32][]byte{2: nil, 3: nil}, map[uint32][]byte{2: nil}
+			},
+			[]string{finding(" note=false", "foreign_timeline", "3")},
+		},
+		"the cluster has passed a foreign timeline": {
+			func(s *cluster.State, h1, _, _ *cluster.Report) {
+				s.Timeline, h1.Local.ForeignTimelines = 3, map[uint32][]byte{2: nil}
+			},
+			nil,
+		},
 		"disks are nearly full": {
 			func(_ *cluster.State, h1, _, h3 *cluster.Report) {
 				h1.Local.WALGivenUp, h3.Local.SpaceUsers = []string{"h2"}, []string{"old data", "old WAL"}

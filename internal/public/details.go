@@ -6,6 +6,7 @@ var (
 	Name      = oneOf("NAME")
 	Path      = oneOf("PATH")
 	PathUntil = oneOf("PATH until TIME", "a CA in PATH until TIME")
+	Timeline  = oneOf("NUMBER")
 	Minutes   = oneOf("NUMBER minutes")
 	WALFile   = matching(`[0-9A-F]{8,24}(?:\.[0-9A-F]{8})?(?:\.history|\.partial|\.backup)?`)
 	Keys      = listOf(`[a-z_]+(?:\.[a-z_]+|\[\d+\])*`) // keys of pgproxy.yaml

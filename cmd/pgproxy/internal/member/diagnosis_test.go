@@ -118,6 +118,9 @@ var provoke = map[string]func(*situation){
 		s.h2.Local.Shared.Rejected = []cluster.Rejection{{Settings: []string{mark}, Step: cluster.RejectedStart}}
 	},
 	"slot_lost": func(s *situation) { s.state.Logical = &cluster.Logical{Lost: []cluster.LostSlot{{Name: "cdc"}}} },
+	"foreign_timeline": func(s *situation) {
+		s.h1.Local.ForeignTimelines = map[uint32][]byte{s.state.Timeline + 1: []byte(mark)}
+	},
 	"slot_unprotected": func(s *situation) {
 		s.state.Timeline, s.state.Logical = 1, &cluster.Logical{Slots: []cluster.LogicalSlot{{Name: "cdc", Protected: true}}}
 		s.h1.Local.Logical = &cluster.LogicalReport{Timeline: 1, Slots: []cluster.SlotState{{Name: "cdc", Database: mark, Plugin: mark, Consumer: mark}}}

@@ -40,6 +40,19 @@ func (f *File) overrideOf(name string) *Override {
 // Active reports whether the previous entries have yet to be put back.
 func (o *Override) Active() bool { return disk.Exists(o.record) }
 
+// Previous returns the entry that one of the settings has without the Override, whether or not that is active.
+func (o *Override) Previous(ctx context.Context, name string) (entry Entry, err error) {
+	err = o.file.locked(ctx, func() error {
+		entries, err := o.load()
+		if entries == nil && err == nil {
+			entries, err = o.file.Read()
+		}
+		entry = entries[name]
+		return err
+	})
+	return entry, err
+}
+
 // Set records the previous entries, makes the changes on the running server, and requests a reload.
 func (o *Override) Set(ctx context.Context, changes Entries) error {
 	return o.set(ctx, o.file.dir(), changes, func() error { return o.file.apply(ctx, changes) })
