@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -172,6 +173,13 @@ func (k *slotKeeper) lostReceivers() []string {
 		}
 	}
 	for _, name := range k.slotlessReceivers {
+		// A standby that has joined just before the failover was an outside receiver at the last update.
+		application, _, _ := strings.Cut(name, " at ")
+		if slices.ContainsFunc(k.a.deps.State().Backends, func(b cluster.Backend) bool {
+			return application == b.Name || cluster.IsUniqueName(application, b.Name)
+		}) {
+			continue
+		}
 		if since := time.Since(k.lastStandbyAt); since >= plan.SlotGracePeriod && since < slotlessReportTime && !elsewhere[name] {
 			lost = append(lost, name)
 		}

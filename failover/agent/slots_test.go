@@ -127,7 +127,8 @@ func TestLostReceivers(t *testing.T) {
 		externalInUse: []string{"archive", "report"},
 		unused:        map[string]slotUse{"archive": {since: time.Now().Add(-time.Hour)}, "report": {since: time.Now().Add(-time.Hour)}},
 	}
-	old.Unslotted, a.slots.slotlessReceivers = []string{"stayed"}, []string{"stayed", "gone"}
+	old.Unslotted, a.slots.slotlessReceivers = []string{"stayed"}, []string{"stayed", "gone", "h3 at 10.0.0.3", "h3_dbb85361 at 10.0.0.3"}
+	a.deps.State = func() *cluster.State { return &cluster.State{Backends: []cluster.Backend{{Name: "h3"}}} }
 	for promoted, want := range map[time.Duration][]string{time.Second: {"slot report"}, 2 * time.Minute: {"slot report", "gone"}, time.Hour: {"slot report"}} {
 		a.slots.lastStandbyAt = time.Now().Add(-promoted)
 		if lost := a.slots.lostReceivers(); !slices.Equal(lost, want) {
