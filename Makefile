@@ -69,7 +69,8 @@ package: build $(TOOLS)/nfpm ## build the deb and rpm packages for this machine 
 	scripts/package.sh $(VERSION) $$(go env GOHOSTARCH) bin dist
 	@scripts/warn-old-go.sh "$$(go env GOVERSION)"
 
-# Run make test-release first. Without internet access, set VULNDB=file:///... (see CONTRIBUTING.md).
+# Run make test-release first. SIGNING_KEY signs the files, and adds repositories (see docs/repositories.md).
+# Without internet access, set VULNDB=file:///... (see CONTRIBUTING.md).
 release: $(TOOLS)/.release $(TOOLS)/nfpm ## build packages, archives and container images for amd64 and arm64 in dist/
 	@scripts/install-deps.sh release
 	scripts/release.sh $(VERSION) dist
@@ -218,6 +219,11 @@ hooks-deps:
 	scripts/clean-debian.sh bin/debian-hooks curl jq exim4-daemon-light prometheus-alertmanager
 	systemctl --quiet --root=bin/debian-hooks mask exim4.service prometheus-alertmanager.service
 	rm -rf bin/debian-hooks/usr/share/doc/prometheus-alertmanager # its Go example would become a package of this module
+
+# The Debian system on which docs/production.md and docs/repositories.md are tested.
+.PHONY: tools-deps
+tools-deps:
+	scripts/clean-debian.sh bin/debian-tools dnf gnupg apt-utils rpm createrepo-c pgbackrest
 
 # The Debian system on which the steps of docs/migrate-pacemaker.md are tested.
 pacemaker-deps:

@@ -127,7 +127,15 @@ packages)
 	need "have mmdebstrap" mmdebstrap
 	need "have pcp_node_count" pgpool2
 	;;
-release) need "have qemu-aarch64-static" qemu-user-static ;; # to run binaries of the other architecture
+release)
+	need "have qemu-aarch64-static" qemu-user-static # to run binaries of the other architecture
+	if [ -n "${SIGNING_KEY:-}" ]; then
+		need "have gpg" gnupg
+		need "have apt-ftparchive" apt-utils
+		need "have rpmsign" rpm
+		need "have createrepo_c" createrepo-c
+	fi
+	;;
 regress)
 	need "have gcc" gcc
 	need have_headers libc6-dev

@@ -4,6 +4,7 @@
 # systemd units. Each includes a CycloneDX bill of materials. The script fails if the code is affected by a known
 # vulnerability or if a binary does not run. It uses qemu to run binaries of the other architecture.
 # usage: scripts/release.sh VERSION DIRECTORY
+# With SIGNING_KEY set to a GnuPG key, scripts/sign-release.sh also signs the files and makes repositories.
 # Without internet access, set VULNDB=file:///... to a copy of the vulnerability database.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -17,6 +18,10 @@ if [[ $version == *dirty ]] || ! git rev-parse HEAD &>/dev/null; then
 fi
 if tag=$(git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null) && [ "$tag" != "v$version" ]; then
 	echo "release: this commit has the tag $tag, but its version is $version; correct internal/version/VERSION" >&2
+	exit 1
+fi
+if [ -n "${SIGNING_KEY:-}" ] && ! gpg --local-user "$SIGNING_KEY" --detach-sign </dev/null >/dev/null; then
+	echo "release: gpg cannot sign with SIGNING_KEY=$SIGNING_KEY; gpg --list-secret-keys shows your keys" >&2
 	exit 1
 fi
 "$tools/govulncheck" ${VULNDB:+-db "$VULNDB"} ./...
@@ -58,6 +63,12 @@ for arch in amd64 arm64; do
 	tar -C "$dir" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -cf - "$name" |
 		gzip -n >"$new/$name.tar.gz"
 done
-(cd "$new" && sha256sum -- * >"$work/SHA256SUMS")
-mv "$new"/* "$work/SHA256SUMS" "$out/"
+if [ -n "${SIGNING_KEY:-}" ]; then
+	scripts/sign-release.sh "$SIGNING_KEY" "$new"
+else
+	(cd "$new" && sha256sum -- pgproxy* >SHA256SUMS)
+	echo "release: nothing is signed, because SIGNING_KEY is not set"
+fi
+rm -rf "$out/repository" "$out/SHA256SUMS.asc" "$out/pgproxy.asc" # They belong to an earlier build.
+mv "$new"/* "$out/"
 echo "release: built $version in $out"

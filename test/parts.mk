@@ -94,7 +94,7 @@ part-migration: build
 	@scripts/install-deps.sh migration
 	$(GOTEST) -timeout 30m ./test/migration
 
-part-packages: build packages-deps hooks-deps
+part-packages: build packages-deps hooks-deps tools-deps
 	$(GOTEST) -timeout 40m ./test/packages -skip '^TestMonth|^TestFrom|^TestMajor|^TestLives'
 
 part-procedures: build packages-deps pacemaker-deps patroni-deps
