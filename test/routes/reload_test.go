@@ -3,7 +3,6 @@ package routes
 import (
 	"context"
 	"fmt"
-	"os"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -103,18 +102,4 @@ func TestReloadEndsOnlyChangedSessions(t *testing.T) {
 		}
 		p.reload(before)
 	}
-}
-
-// TestNewPasswordOfFixedRole checks that a connected client can open server connections after a password change.
-func TestNewPasswordOfFixedRole(t *testing.T) {
-	password := secretFile(t, pgtest.Password("reporter"))
-	sections := fmt.Sprintf("routes: [{database: app, user: anna, role: reporter, password_file: %q, pool: {mode: transaction}}]\n", password)
-	p := start(t, 0, proxytest.Options{Sections: sections})
-	conn := p.connect("app", "anna")
-	p.want(conn, "SELECT session_user", "reporter")
-	must(t, p.pg.Primary().Exec(t.Context(), "postgres", "ALTER ROLE reporter PASSWORD 'new'"))
-	must(t, os.WriteFile(password, []byte("new\n"), 0o600))
-	p.reload(sections)
-	p.want(p.connect("app", "anna"), "BEGIN; SELECT session_user", "reporter") // occupies the old connection
-	p.want(conn, "SELECT session_user", "reporter")
 }

@@ -37,7 +37,7 @@ type load struct {
 }
 
 // startLoad starts the clients. rate is their total of transactions per second, or 0 for as many as possible. They have the
-// connection timeout and the keepalives that docs/concepts.md recommends.
+// connection timeout and the keepalives that docs/production.md recommends.
 func startLoad(ctx context.Context, c *rig.Cluster, scale, rate int) *load {
 	l := &load{config: &c.ServiceConfig(3 * time.Second).Config, scale: scale}
 	l.mu.errors = map[string]int{}

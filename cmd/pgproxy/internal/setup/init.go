@@ -281,5 +281,6 @@ func (c *Init) printNext(ctx context.Context, host firstHost, cfg *configs.Confi
 	if cfg.Site != "" {
 		c.Printf("Add --site %s on a host at this site. At another site, add its name with --site, and its virtual IP with --vip.\n", cfg.Site)
 	}
+	c.Printf("\nThen read \"Before production\" in the manual: /usr/share/doc/pgproxy/docs/production.md\n")
 	return nil
 }
