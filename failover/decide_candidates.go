@@ -88,7 +88,7 @@ func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, *caus
 		return nil, cause.Quote(why)
 	}
 	if missing := p.unreported(reported, old); missing != nil {
-		return nil, cause.Quote(fmt.Sprintf("acknowledged commits may exist only on %s", strings.Join(missing, ", ")))
+		return nil, cause.Quote(fmt.Sprintf("acknowledged commits may exist only on %s", strings.Join(missing, ", ")) + lossAdvice(reported))
 	}
 	best := slices.MaxFunc(reported, compareCandidates)
 	if lost := p.lostStandbyAhead(best, reported); lost != "" {

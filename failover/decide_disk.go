@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -122,7 +123,8 @@ func (p *pass) whyNoTakeover(b *cluster.Backend) string {
 	if why != "" && why == p.state.Disk.MayHold(b.Name) {
 		why += ": bring the other host back, or give up those commits with pgproxy promote " + b.Name + " --accept-loss"
 	}
-	for _, s := range p.activeBackends() {
+	mostWAL := func(a, b *cluster.Backend) int { return cmp.Compare(p.knownWALEnd(b.Name), p.knownWALEnd(a.Name)) }
+	for _, s := range slices.SortedStableFunc(slices.Values(p.activeBackends()), mostWAL) {
 		if why != "" && !p.state.OnDisk(s.Name) && p.mayBecomePrimary(s) {
 			return why + "; standby " + s.Name + " can take over with pgproxy promote " + s.Name + " --accept-loss"
 		}

@@ -256,7 +256,12 @@ func (p *pass) commitsAtRisk(reported []candidate, old string) string {
 	if why == "" || slices.ContainsFunc(reported, func(c candidate) bool { return c.name == old }) || p.standbyHasAllWAL(p.state.Backend(old)) {
 		return ""
 	}
-	return why + "; start that server, or give up those commits with pgproxy promote NODE --accept-loss"
+	return why + lossAdvice(reported)
+}
+
+// lossAdvice returns the operator's choices if a lost server may have commits that all candidates lack.
+func lossAdvice(reported []candidate) string {
+	return "; start that server, or give up those commits with pgproxy promote " + slices.MaxFunc(reported, compareCandidates).name + " --accept-loss"
 }
 
 // acceptedStandby returns the standby that an operator has chosen with --accept-loss, or "" if there is

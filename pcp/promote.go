@@ -348,7 +348,7 @@ func (s *Server) checkPromote(ctx context.Context, node string) error {
 	case old == nil:
 		return conflict("cannot switch over: there is no primary")
 	case old != target && old.Status == cluster.StatusDown && state.Guarantee.AtStake(old.Name) != "":
-		return conflict("%s is down, and %s; to discard those commits, run pgproxy promote %s --accept-loss", old.Name, state.Guarantee.AtStake(old.Name), node)
+		return conflict("%s is down, and %s; to discard those commits, run pgproxy promote %s --accept-loss", old.Name, state.Guarantee.AtStake(old.Name), s.bestStandby(state, node))
 	case old == target:
 		return conflict("%s is already the primary", node)
 	}

@@ -30,7 +30,7 @@ func (s *Server) interruptRecovery(ctx context.Context, r *request, o nodeReques
 	switch {
 	case !proven && !o.AcceptLoss:
 		return conflict("%s is in crash recovery, and no standby is known to have every acknowledged commit; wait for it, which loses nothing, "+
-			"or run pgproxy promote %s --accept-loss", old, o.Node)
+			"or run pgproxy promote %s --accept-loss", old, s.bestStandby(state, o.Node))
 	case len(lost) > 0 && !o.AcceptLoss && !o.LoseSlots:
 		return conflict("%s is in crash recovery, and promoting %s may lose these logical slots: %s; wait for the recovery, or use --lose-slots",
 			old, o.Node, slotNames(lost))
@@ -45,4 +45,15 @@ func (s *Server) interruptRecovery(ctx context.Context, r *request, o nodeReques
 		return err
 	}
 	return s.awaitReplacement(ctx, r, o.Node, state.Epoch, begun.Epoch)
+}
+
+// bestStandby returns the standby to advise for --accept-loss. That is named, unless another one has more WAL.
+func (s *Server) bestStandby(state *cluster.State, named string) string {
+	seen, best := s.deps.Observations(), named
+	for _, b := range state.Backends {
+		if o := seen[b.Name]; state.UpStandby(b.Name) != nil && b.Agent != "" && !b.Rebuild && o.Ready && o.LSN > seen[best].LSN {
+			best = b.Name
+		}
+	}
+	return best
 }

@@ -199,7 +199,7 @@ func TestEndOfTheGuarantee(t *testing.T) {
 	write(2)
 	must(errors.Join(h1.KillMember(), h1.KillServer(), h2.ThawMember()))
 
-	says(h2, "status", "promote NODE --accept-loss")
+	says(h2, "status", "promote h2 --accept-loss")
 	if _, err := h2.PCP(ctx, "promote", "h2", "--accept-loss"); err != nil {
 		t.Fatal(err)
 	}
