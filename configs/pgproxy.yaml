@@ -378,7 +378,9 @@ failover:
   restart_after_update: true
   # How long pgproxy waits for the last primary when the whole cluster starts, or when all
   # standbys are far behind. In a new cluster, it is also the time that a starting server gets
-  # before pgproxy chooses the first primary without it. Range: 0 to 24h.
+  # before pgproxy chooses the first primary without it. A starting member waits as long for a
+  # missing member that may have taken over. Range: 0 to 24h; 0 also ends the wait of 24 hours
+  # that keeps a lost site from starting a second primary after a takeover.
   start_wait: 1m
   # How long a promotion may make no progress. pgproxy then tries another standby that has as much
   # WAL, and the first standby must be rebuilt. Range: 1s to 24h.

@@ -16,9 +16,6 @@ import (
 // not trigger the report. failover.tolerance can prolong it; see Deps.HasMajority.
 const CutOffAfter = timing.CutOffAfter
 
-// takeoverHint tells the operator of a member without a majority how to continue.
-const takeoverHint = "If the lost hosts are off, run pgproxy takeover here."
-
 // cutOffHeader is the response header that carries a CutOff as JSON.
 const cutOffHeader = "Pgproxy-Cut-Off"
 
@@ -37,9 +34,22 @@ type CutOff struct {
 	Fault string `json:"fault,omitempty"`
 	// Awaited lists the members that may have taken over, and that the member waits for before it votes.
 	Awaited []string `json:"awaited,omitempty"`
-	// AwaitedSite is the other of two sites, if this host has booted and no member there has responded since. The wait
+	// AwaitedSite is the other of two sites, if no member there has responded since this member started. The wait
 	// then lasts up to 24 hours.
 	AwaitedSite string `json:"awaited_site,omitempty"`
+	// TakeoverOn is the member on whose host a takeover would lose the least. It is empty if none is known.
+	TakeoverOn string `json:"takeover_on,omitempty"`
+}
+
+// takeoverAdvice returns the command that continues the cluster, and where to run it.
+func (c *CutOff) takeoverAdvice() string {
+	switch c.TakeoverOn {
+	case "":
+		return "run pgproxy takeover on a host with a usable server."
+	case c.Member:
+		return "run pgproxy takeover here, on " + c.Member + "."
+	}
+	return "run pgproxy takeover on " + c.TakeoverOn + "."
 }
 
 func (c *CutOff) Error() string {
@@ -51,12 +61,13 @@ func (c *CutOff) Error() string {
 func (c *CutOff) Describe() (condition, explanation string) {
 	since := c.Since.UTC().Format(time.DateTime)
 	noMajority := fmt.Sprintf("%s HAS NO MAJORITY since %s UTC", c.Member, since)
+	takeoverHint := "If the lost hosts are off, " + c.takeoverAdvice()
 	switch {
 	case c.Fault != "":
 		return fmt.Sprintf("%s CANNOT SERVE since %s UTC", c.Member, since), c.Fault + "."
 	case c.AwaitedSite != "":
-		return noMajority, fmt.Sprintf("this host has booted, and waits up to 24 hours for the site %s, which may have taken over. Repair the link. "+
-			"If %[1]s is off and has not taken over, stop pgproxy on the other hosts of this site, including a witness, and run pgproxy takeover on a host with a server.", c.AwaitedSite)
+		return noMajority, fmt.Sprintf("this host has booted or pgproxy has restarted, so it waits up to 24 hours for the site %s, which may have taken over. Repair the link. "+
+			"If %[1]s is off and has not taken over, %s First stop pgproxy on the other hosts of this site, including a witness.", c.AwaitedSite, c.takeoverAdvice())
 	case len(c.Awaited) > 0:
 		return noMajority, fmt.Sprintf("it waits up to failover.start_wait for %s, which may have taken over. %s", strings.Join(c.Awaited, " and "), takeoverHint)
 	case c.New && len(c.Others) == 0:
@@ -88,7 +99,7 @@ func (d *Deps) cutOff() *CutOff {
 	}
 	c := &CutOff{Member: d.Member, Since: since, Primary: d.Cluster.State().Primary, New: d.Cluster.State().Epoch == 0, Fault: d.fault()}
 	status := d.Watchdog()
-	c.Awaited, c.AwaitedSite = status.Awaited, status.AwaitedSite
+	c.Awaited, c.AwaitedSite, c.TakeoverOn = status.Awaited, status.AwaitedSite, status.TakeoverOn
 	for _, m := range status.Members {
 		c.New = c.New && m.State != stateUnknown // a member of the Raft configuration proves that a cluster exists
 		if m.Name != d.Member && m.State != stateNotMember {

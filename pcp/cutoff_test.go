@@ -25,7 +25,7 @@ func TestCutOff(t *testing.T) {
 	if !ok || cut.Member != "h1" || cut.Primary != "h1" || time.Since(cut.Since) < time.Minute || strings.Join(cut.Others, " ") != "h2 h3 w" {
 		t.Fatalf("nodes: %v, want a CutOff", err)
 	}
-	if text := cut.Error(); !strings.HasPrefix(text, "h1 HAS NO MAJORITY since ") || !strings.HasSuffix(text, " Repeat your command on h2 or h3 or w. "+takeoverHint) {
+	if text := cut.Error(); !strings.HasPrefix(text, "h1 HAS NO MAJORITY since ") || !strings.HasSuffix(text, " Repeat your command on h2 or h3 or w. If the lost hosts are off, run pgproxy takeover on a host with a usable server.") {
 		t.Errorf("it says %q", text)
 	}
 	for i, want := range []string{"up", "up", "unknown", "unknown"} { // h1 can reach its own server and h2
@@ -58,10 +58,12 @@ func TestCutOff(t *testing.T) {
 func TestCutOffNamesAwaitedSite(t *testing.T) {
 	d := Deps{
 		Member: "h1", Cluster: clustertest.NewLog(cluster.State{Epoch: 1}), LeaseEnd: func() time.Time { return time.Time{} },
-		Watchdog: func() WatchdogStatus { return WatchdogStatus{Awaited: []string{"h3"}, AwaitedSite: "west"} },
+		Watchdog: func() WatchdogStatus {
+			return WatchdogStatus{Awaited: []string{"h3"}, AwaitedSite: "west", TakeoverOn: "h2"}
+		},
 	}
 	got := d.cutOff().Error()
-	for _, want := range []string{"24 hours for the site west", "If west is off", "pgproxy takeover"} {
+	for _, want := range []string{"24 hours for the site west", "If west is off", "pgproxy takeover on h2."} {
 		if !strings.Contains(got, want) {
 			t.Errorf("got %q, want a text with %q", got, want)
 		}

@@ -113,6 +113,8 @@ type Deps struct {
 	PlanTakeover func(ctx context.Context) (TakeoverPlan, error)
 	Takeover     func(ctx context.Context, acceptLoss bool, reason string) error
 	Rejoin       func(ctx context.Context) error
+	// TakeoverIgnoringStopped is like Takeover, but overrides TakeoverPlan.Stopped. If it is nil, Takeover is used.
+	TakeoverIgnoringStopped func(ctx context.Context, acceptLoss bool, reason string) error
 
 	// Outcome returns this member's observation of whether writes succeed. Fault returns a local error that
 	// keeps the member from working, or "". Synchronous reports whether the member's configuration enables

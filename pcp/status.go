@@ -123,7 +123,7 @@ func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.
 	}
 	for _, m := range w.Members {
 		lost := m.State == stateLost
-		s.Members = append(s.Members, diagnosis.Member{Name: m.Name, Lost: lost, Tolerated: m.Tolerated, Votes: lost || w.present(m.Name)})
+		s.Members = append(s.Members, diagnosis.Member{Name: m.Name, Lost: lost, Tolerated: m.Tolerated, Votes: lost && !m.NoVote || w.present(m.Name)})
 	}
 	return s, w
 }

@@ -50,3 +50,25 @@ func TestWatchdogOmitsDerivedKinds(t *testing.T) {
 		t.Errorf("Watchdog.Problems = %#v, want an empty list", got)
 	}
 }
+
+func TestLostMemberWithoutVote(t *testing.T) {
+	d := newFixture(t).deps
+	d.Watchdog = func() WatchdogStatus {
+		return WatchdogStatus{Members: []MemberStatus{{Name: "h2", State: stateLost}, {Name: "h3", State: stateLost, NoVote: true}}}
+	}
+	if s, _ := d.snapshot(t.Context(), time.Now); !s.Members[0].Votes || s.Members[1].Votes {
+		t.Errorf("the members are %+v, want a vote only for h2", s.Members)
+	}
+}
+
+func TestAdviceNamesBestStandby(t *testing.T) {
+	state, seen := new(cluster.State), map[string]cluster.Observation{}
+	for name, end := range map[string]cluster.LSN{"h2": 1, "h3": 2, "h4": 3} {
+		state.Backends = append(state.Backends, cluster.Backend{Name: name, Agent: name, Status: cluster.StatusUp, Role: cluster.RoleStandby, Rebuild: name == "h4"})
+		seen[name] = cluster.Observation{Ready: true, LSN: end}
+	}
+	s := Server{deps: Deps{Observations: func() map[string]cluster.Observation { return seen }}}
+	if got := s.bestStandby(state, "h2"); got != "h3" {
+		t.Errorf("bestStandby(h2) = %s, want h3", got)
+	}
+}

@@ -16,8 +16,10 @@ type TakeoverPlan struct {
 	Member string   `json:"member"`
 	Off    []string `json:"off"`            // members whose hosts must be switched off, except for Standbys
 	Loss   string   `json:"loss,omitempty"` // acknowledged commits that may be lost; empty if there are none
-	// Standbys lists the members of Off whose standbys respond and are not ahead. Only their pgproxy must be stopped.
+	// Standbys lists the members of Off whose standbys are not ahead. Only their pgproxy must be stopped.
 	Standbys []string `json:"standbys,omitempty"`
+	// Stopped is the refusal that only --ignore-stopped overrides: a stopped server on a running host may have more WAL.
+	Stopped string `json:"stopped,omitempty"`
 	// Effects lists the other consequences as sentences.
 	Effects []string `json:"effects,omitempty"`
 }
@@ -49,7 +51,8 @@ func NewTakeoverPlan(member string, off []string, loss string, s *cluster.State)
 
 // takeoverRequest is the body of the takeover command.
 type takeoverRequest struct {
-	AcceptLoss bool `json:"accept_loss,omitempty"`
+	AcceptLoss    bool `json:"accept_loss,omitempty"`
+	IgnoreStopped bool `json:"ignore_stopped,omitempty"`
 }
 
 // planTakeover responds with the consequences of a takeover, and changes nothing.
@@ -67,7 +70,11 @@ func (s *Server) takeover(ctx context.Context, r *request) error {
 	if err := r.decode(&q); err != nil {
 		return err
 	}
-	if err := s.deps.Takeover(ctx, q.AcceptLoss, r.ordered().Sentence()); err != nil {
+	takeOver := s.deps.Takeover
+	if q.IgnoreStopped && s.deps.TakeoverIgnoringStopped != nil {
+		takeOver = s.deps.TakeoverIgnoringStopped
+	}
+	if err := takeOver(ctx, q.AcceptLoss, r.ordered().Sentence()); err != nil {
 		return conflict("%v", err)
 	}
 	const advice = "Start the other hosts one at a time, and wait until pgproxy watchdog shows each as a follower"
@@ -163,6 +170,11 @@ func (c *Client) PlanTakeover(ctx context.Context) (plan TakeoverPlan, err error
 // the events to fn, and returns when the primary accepts commits.
 func (c *Client) Takeover(ctx context.Context, acceptLoss bool, fn func(Event) error) (string, error) {
 	return stream(ctx, c, http.MethodPost, "takeover", takeoverRequest{AcceptLoss: acceptLoss}, fn)
+}
+
+// TakeoverIgnoringStopped is like Takeover, but gives up the WAL that TakeoverPlan.Stopped describes.
+func (c *Client) TakeoverIgnoringStopped(ctx context.Context, acceptLoss bool, fn func(Event) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "takeover", takeoverRequest{AcceptLoss: acceptLoss, IgnoreStopped: true}, fn)
 }
 
 // Rejoin makes the member give up its part of a split cluster and join the other part.

@@ -85,7 +85,7 @@ type Member struct {
 	Name    string   `json:"name"`
 	Address string   `json:"address"`
 	State   string   `json:"state"` // "leader", "follower", "joining", "lost" or "not a member"; "unknown" without a leader
-	VIP     []string `json:"vip"`   // virtual IPs that the cluster state assigns to the member
+	VIP     []string `json:"vip"`   // virtual IPs that the cluster state assigns to the member; a lost member serves none
 	Witness bool     `json:"witness"`
 	Site    string   `json:"site,omitempty"` // empty in a cluster without sites
 	// Differs describes how the member's configuration file differs from the cluster state, if it does.
@@ -133,8 +133,8 @@ type WatchdogStatus struct {
 	Quorum  bool
 	Members []MemberStatus
 	Awaited []string // members that may have taken over, and that a starting member waits for
-	// AwaitedSite is the value of CutOff.AwaitedSite.
-	AwaitedSite string
+	// AwaitedSite and TakeoverOn are the values of those fields in CutOff.
+	AwaitedSite, TakeoverOn string
 	// Links and Interfaces describe the network of this member. They are known even without a leader.
 	Links      []cluster.MemberLink
 	Interfaces []cluster.InterfaceFault
@@ -176,6 +176,7 @@ type MemberStatus struct {
 	State   string // same values as Member.State
 	// Tolerated is true if the member is lost, but the leader still waits for it.
 	Tolerated bool
+	NoVote    bool // the member belongs to the cluster without a vote
 }
 
 // derivedByOlderClients lists the kinds that Watchdog.Problems omits. The status command of earlier releases derives

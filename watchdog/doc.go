@@ -51,6 +51,7 @@
 //	followHosts                 the published hosts      the cluster state  ctx ends
 //	watchMembers                joining, member lists    a timer            ctx ends
 //	watchIdentities             takeovers of others      a timer            ctx ends
+//	watchSurvivors              the hosts that are on    a timer            ctx ends
 //	watchPartner                watchdog.two_hosts       a timer            ctx ends
 //	fencer.start                one run of the agent     watchPartner       it is done or canceled
 //	checkFenceDevice            the fence device         a timer            ctx ends

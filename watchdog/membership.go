@@ -46,7 +46,8 @@ type memberInfo struct {
 	Starting bool               `json:"starting,omitempty"` // the member does not vote yet
 	Rivals   []string           `json:"rivals,omitempty"`   // members of the other part of a split cluster
 
-	IdleWitness bool `json:"idle_witness,omitempty"` // the member is a witness without a lease
+	IdleWitness bool          `json:"idle_witness,omitempty"` // the member is a witness without a lease
+	Data        takeover.Data `json:"data,omitzero"`          // set only without a lease
 }
 
 // joinRequest asks the leader to accept a new Raft server ID for an existing member.
@@ -68,6 +69,9 @@ func (w *Watchdog) info() (memberInfo, error) {
 	h.Boot, h.TwoHosts, h.Timers, h.Health = w.bootID, w.cfg.twoHosts(), w.partnerTimers(), w.health()
 	h.Starting, h.Rivals = !w.peers.mayVote(), valueOf(&w.peers.rivals)
 	h.IdleWitness = w.deps.Witness && !time.Now().Before(w.LeaseEnd())
+	if w.deps.ProbeAll != nil && !time.Now().Before(w.LeaseEnd()) {
+		h.Data = w.lastKnown().Data()
+	}
 	if w.Split() != "" {
 		h.Leader = "" // no member may join this cluster, or rely on it to postpone fencing
 	}

@@ -15,6 +15,8 @@ import (
 // testing/synctest bubble while a goroutine reads from one. The network has no loss. Like TCP, it
 // holds back data on a cut link until the link heals.
 type network struct {
+	off sync.Map // has the addresses of hosts that do not even refuse a connection
+
 	mu      sync.Mutex
 	ports   map[string]port  // by address
 	aliases map[string]alias // by address
@@ -56,6 +58,9 @@ type alias struct{ hostport, prefix string }
 // dialer returns a replacement for net.Dialer.DialContext on the given host.
 func (n *network) dialer(host string) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, _, hostport string) (net.Conn, error) {
+		if _, off := n.off.Load(hostport); off {
+			return nil, syscall.EHOSTUNREACH
+		}
 		if n.latency > 0 {
 			if sleep(ctx, 2*n.latency); ctx.Err() != nil { // TCP's handshake
 				return nil, ctx.Err()

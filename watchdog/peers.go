@@ -1,6 +1,7 @@
 package watchdog
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,6 +46,8 @@ type peers struct {
 	relayed atomic.Pointer[[]string]
 	// successor is the ID of the cluster that this member has left its own for.
 	successor atomic.Pointer[string]
+	// survivors has the other members whose hosts are on. Only watchSurvivors writes it.
+	survivors atomic.Pointer[map[string]takeover.Survivor]
 }
 
 // awaited describes the responses that a starting member waits for.
@@ -199,7 +202,8 @@ func (w *Watchdog) watchIdentities(ctx context.Context) {
 	for ctx.Err() == nil {
 		others := w.discoverMembers(ctx, helloRequest{})
 		for name, h := range others {
-			answers[name] = takeover.Answer{Relation: w.relation(n, h), Voting: !h.Starting, IdleWitness: h.IdleWitness}
+			idle := cmp.Or(h.Identity, new(takeover.Identity)).Idle
+			answers[name] = takeover.Answer{Relation: w.relation(n, h), Voting: !h.Starting, IdleWitness: h.IdleWitness, Idle: idle}
 			if answers[name].Relation == takeover.Superseded {
 				w.requestRestart(ctx, w.leaveFor(name, h.Cluster))
 				return
@@ -229,7 +233,9 @@ func (w *Watchdog) considerVoting(n *node, answers map[string]takeover.Answer, b
 		}
 		return m.Witness
 	})
-	start := takeover.Start{Member: w.deps.Name, Candidates: candidates, Answers: answers, State: w.LastKnownState(), Booted: booted, Wait: w.deps.StartWait}
+	start := takeover.Start{
+		Member: w.deps.Name, Candidates: candidates, Voters: w.Voters(), Answers: answers, State: w.LastKnownState(), Booted: booted, Wait: w.deps.StartWait,
+	}
 	if !start.MayVote(waited) {
 		now := &awaited{start.Unanswered(), start.SilentSite()}
 		if before := w.peers.awaited.Swap(now); before == nil || before.site != now.site {

@@ -27,7 +27,7 @@ func TestBootedSiteAwaitsTheOther(t *testing.T) {
 		h2.propose(cluster.Command{Kind: cluster.KindSites, Sites: map[string]string{"h1": "east", "w": "east", "h2": "west"}})
 		g.until("all members know the sites", func() bool { return h1.State().HasSites() && w.State().HasSites() })
 
-		// A mere restart of pgproxy does not wait for the other site.
+		// A restart of pgproxy next to the running witness does not wait for the other site.
 		h2.cutOff()
 		h1.stop()
 		time.Sleep(3 * time.Second)

@@ -21,7 +21,7 @@ type Status struct {
 	Members []MemberStatus `json:"members"`
 	// Awaited lists the members that may have taken over, and that this member waits for before it votes.
 	Awaited []string `json:"awaited,omitempty"`
-	// AwaitedSite is a site that may have taken over, if no other site has responded since this host booted. The wait then
+	// AwaitedSite is a site that may have taken over, if no other site has responded since this member started. The wait then
 	// lasts 24 hours instead of failover.start_wait.
 	AwaitedSite string `json:"awaited_site,omitempty"`
 }
@@ -34,6 +34,8 @@ type MemberStatus struct {
 	Witness bool        `json:"witness,omitempty"`
 	// Tolerated is true if the member is lost, but the leader still waits for it because of failover.tolerance.
 	Tolerated bool `json:"tolerated,omitempty"`
+	// NoVote is true if the member belongs to the cluster without a vote, as it does after a takeover.
+	NoVote bool `json:"no_vote,omitempty"`
 }
 
 // MemberState is the state of a member as shown to operators.
@@ -96,7 +98,7 @@ func (w *Watchdog) status(n *node, leader string, state func(id string) MemberSt
 	for _, server := range n.servers() {
 		name := w.memberOf(string(server.ID))
 		_, address := splitAddress(server.Address)
-		m := MemberStatus{Name: name, Address: address}
+		m := MemberStatus{Name: name, Address: address, NoVote: server.Suffrage != raft.Voter}
 		switch {
 		case name == leader:
 			m.State = StateLeader

@@ -23,7 +23,9 @@ type TakeoverPlan struct {
 	Off      []string       // the other members, which must not run
 	Loss     string         // the acknowledged commits that may be lost; empty if there are none
 	State    *cluster.State // the cluster state that the takeover would continue
-	Standbys []string       // the members of Off whose standbys respond and are not ahead
+	Standbys []string       // the members of Off whose standbys are not ahead
+	// Stopped is Takeover's refusal if a stopped server on a running host may have more WAL, and otherwise empty.
+	Stopped string
 }
 
 // PlanTakeover returns the consequences of Takeover, or the reason why Takeover would be refused.
@@ -43,14 +45,24 @@ func (w *Watchdog) PlanTakeover(ctx context.Context) (TakeoverPlan, error) {
 		probes.Go(func() { seen = w.deps.ProbeAll(ctx) })
 	}
 	others := w.discoverMembers(ctx, helloRequest{})
+	var survivors map[string]takeover.Survivor
+	if w.deps.ProbeAll != nil {
+		survivors = w.findSurvivors(ctx, others)
+	}
 	probes.Wait()
 	s, err := w.situation(n)
+	s.Survivors = survivors
 	var running, empty []string
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		if h := others[name]; err == nil && s.MayIgnoreEmpty() && h.Empty && !n.votes(h.ID) {
 			empty = append(empty, name)
 		} else {
 			running = append(running, name)
+		}
+	}
+	if len(running) > 0 && err == nil && seen != nil {
+		if best := s.BestHost(seen); slices.Contains(running, best) {
+			return TakeoverPlan{}, fmt.Errorf("pgproxy is running on %s; take over on %s, after you have stopped pgproxy on all other hosts", strings.Join(running, " and "), best)
 		}
 	}
 	if len(running) > 0 {
@@ -74,13 +86,28 @@ func (w *Watchdog) PlanTakeover(ctx context.Context) (TakeoverPlan, error) {
 	if err != nil {
 		return TakeoverPlan{}, err
 	}
-	return TakeoverPlan{Off: n.others(), Loss: s.Loss(), State: s.State, Standbys: standbys}, nil
+	stopped, ahead, refusal := s.CompareStopped(seen)
+	plan := TakeoverPlan{Off: n.others(), Loss: s.Loss(), State: s.State, Standbys: append(standbys, stopped...)}
+	if refusal != "" {
+		plan.Stopped = refusal + "; to give up that WAL instead, run pgproxy takeover --accept-loss --ignore-stopped"
+		plan.Loss = strings.TrimSuffix("the WAL of "+strings.Join(ahead, " and ")+" is ignored; "+plan.Loss, "; ")
+	}
+	return plan, nil
 }
 
 // Takeover makes this member the only voter of a cluster with a new ID and the current cluster state (S10). The
 // caller must have made sure that no other member runs. Unless acceptLoss is true, Takeover refuses if
 // acknowledged commits may be lost. reason is recorded in the event.
 func (w *Watchdog) Takeover(ctx context.Context, acceptLoss bool, reason string) error {
+	return w.orderTakeover(ctx, acceptLoss, false, reason)
+}
+
+// TakeoverIgnoringStopped is like Takeover, but does not refuse because of TakeoverPlan.Stopped.
+func (w *Watchdog) TakeoverIgnoringStopped(ctx context.Context, acceptLoss bool, reason string) error {
+	return w.orderTakeover(ctx, acceptLoss, true, reason)
+}
+
+func (w *Watchdog) orderTakeover(ctx context.Context, acceptLoss, ignoreStopped bool, reason string) error {
 	check := func(loss string) error {
 		if loss != "" && !acceptLoss {
 			return fmt.Errorf("%s; to give up those commits, run pgproxy takeover --accept-loss", loss)
@@ -88,6 +115,9 @@ func (w *Watchdog) Takeover(ctx context.Context, acceptLoss bool, reason string)
 		return nil
 	}
 	plan, err := w.PlanTakeover(ctx)
+	if plan.Stopped != "" && !ignoreStopped {
+		return errors.New(plan.Stopped)
+	}
 	if err == nil {
 		err = check(plan.Loss)
 	}
@@ -147,7 +177,7 @@ func (w *Watchdog) situation(n *node) (takeover.Situation, error) {
 	case err != nil:
 		return takeover.Situation{}, fmt.Errorf("read data_dir: %w", err)
 	case state.Format < cluster.Release101:
-		return takeover.Situation{}, errors.New("a member of this cluster may run a release before 1.0.1, which cannot rejoin after a takeover; see docs/troubleshooting.md for the manual steps")
+		return takeover.Situation{}, errors.New("a member of this cluster may run a release before 1.0.1, which cannot rejoin after a takeover; see docs/upgrades.md for the manual steps")
 	}
 	report := w.report()
 	forClients := slices.DeleteFunc(slices.Clone(report.Links), func(l cluster.Link) bool { return l.Replication })

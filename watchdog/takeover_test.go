@@ -128,6 +128,57 @@ func TestTakeoverNeedsAProbeOfEachServer(t *testing.T) {
 	})
 }
 
+// TestTakeoverRemembersStoppedServers starts one of two sites without its servers. Its members learn of each other's WAL
+// while they wait.
+func TestTakeoverRemembersStoppedServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := withServers(t, func(g *group) {
+			for name, end := range map[string]cluster.LSN{"h2": 200, "h3": 300} {
+				m := g.members[name]
+				m.deps.ProbeAll = func(context.Context) map[string]cluster.Observation {
+					return map[string]cluster.Observation{"h1": {}, "h2": {}, "h3": {}}
+				}
+				m.deps.Report = func() cluster.Report {
+					files := &cluster.WALExtent{SystemID: adopt("h1").SystemID, Timeline: 1, Low: end - 10, High: end}
+					return cluster.Report{Local: &cluster.Local{Server: cluster.ServerStopped, WAL: files}}
+				}
+			}
+		}, "h1", "h2", "h3")
+		h1, h2, h3 := g.members["h1"], g.members["h2"], g.members["h3"]
+		h2.propose(cluster.Command{Kind: cluster.KindSites, Sites: map[string]string{"h1": "east", "h2": "west", "h3": "west"}})
+		g.until("h3 knows the sites", func() bool { return h3.State().HasSites() })
+		h1.stop()
+		g.network.off.Store(g.cfg.member("h1").Address, true)
+		h2.stop()
+		h3.stop()
+		g.start("h2", "h3")
+		neverLeases(2*testStartWait, h2, h3) // the hosts have not booted
+		wantError(t, h2.Takeover(t.Context(), true, ""), "take over on h3")
+
+		h2.stop()
+		time.Sleep(testStartWait)
+		if plan, err := h3.PlanTakeover(t.Context()); err != nil || plan.Stopped != "" || h3.TakeoverHost(nil) != "h3" {
+			t.Fatalf("h3 advises %q and refuses with %q, %v; want h3 and no refusal", h3.TakeoverHost(nil), plan.Stopped, err)
+		}
+
+		// The server of h2 may have received WAL while h3 could not see it.
+		g.network.off.Store(g.cfg.member("h2").Address, true)
+		time.Sleep(testStartWait)
+		g.network.off.Delete(g.cfg.member("h2").Address)
+		wantError(t, h3.Takeover(t.Context(), true, ""), "the host of h2 is on, but its WAL cannot be read")
+		wantError(t, h3.TakeoverIgnoringStopped(t.Context(), false, ""), "the WAL of h2 is ignored")
+		if err := h3.TakeoverIgnoringStopped(t.Context(), true, ""); err != nil {
+			t.Fatal(err)
+		}
+		h3.leases("h1")
+		for _, m := range h3.Status(t.Context()).Members {
+			if want := m.Name != "h3"; m.NoVote != want {
+				t.Errorf("NoVote of %s is %t, want %t", m.Name, m.NoVote, want)
+			}
+		}
+	})
+}
+
 func TestSplitStopsBothParts(t *testing.T) {
 	for name, split := range map[string]func(h1, h2 *member){
 		"two takeovers": func(h1, h2 *member) {

@@ -244,7 +244,7 @@ func (w *Watchdog) runRaft(ctx context.Context) (r *restart, err error) {
 	var parts sync.WaitGroup
 	for _, part := range []func(context.Context){
 		w.followLeader, w.requestLeases, w.followHosts, w.watchMembers, w.seekLeader, w.checkLinks, w.watchIdentities, w.watchPartner, w.checkFenceDevice,
-		w.recordBoot,
+		w.recordBoot, w.watchSurvivors,
 	} {
 		parts.Go(func() { part(ctx) })
 	}

@@ -298,6 +298,8 @@ type Local struct {
 	// WAL describes the WAL files of a standby, even a stopped one. It is nil if they are unknown.
 	WAL        *WALExtent `json:"wal,omitempty"`
 	Comparison Comparison `json:"comparison,omitzero"`
+	// WALLimit is a position that the WAL of a stopped primary does not exceed, or 0. Only the agent's own member knows it.
+	WALLimit LSN `json:"-"`
 	// Marker is true if a rewind or a rebuild in place has begun and not finished, according to the agent's
 	// marker file. The server's data cannot be trusted then.
 	Marker bool `json:"marker,omitempty"`

@@ -51,7 +51,7 @@ type Member struct {
 	Lost bool
 	// Tolerated is true if the leader still waits for the lost member.
 	Tolerated bool
-	// Votes is true if the member counts toward the majority. A lost member is assumed to.
+	// Votes is true if the member counts toward the majority.
 	Votes bool
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/public"
 	"github.com/pgproxy/pgproxy/internal/timing"
@@ -18,13 +19,29 @@ func addresses(s *Snapshot) (all []Finding) {
 		if s.awaitsPrimary(a) {
 			continue
 		}
-		if since, why := s.Reports.Unavailable(a, s.Now); why != nil && s.Now.Sub(since) >= s.State.Timers().Tolerating(timing.OutageAfter) && s.State.LastPrimary() != "" {
+		since, why := s.Reports.Unavailable(a, s.Now)
+		if why == nil && s.stranded(a) {
+			since, why = time.Time{}, &cause.Cause{Code: cause.HolderUnreachable, Member: a.Holder}
+		}
+		if why != nil && s.Now.Sub(since) >= s.State.Timers().Tolerating(timing.OutageAfter) && s.State.LastPrimary() != "" {
 			f := found(Finding{Kind: "address_unavailable", Since: since.Round(time.Second)}, a.Address+": "+why.String())
 			f.Public = found(f, a.Address+": "+public.Cause(why).String()).Text
 			all = append(all, f)
 		}
 	}
 	return all
+}
+
+// stranded reports whether the holder of a virtual IP was lost before it reported to the current leader, and no other
+// member can hold that address.
+func (s *Snapshot) stranded(a cluster.Address) bool {
+	return slices.ContainsFunc(s.Members, func(m Member) bool { return m.Name == a.Holder && m.Lost && !m.Tolerated }) &&
+		len(s.Reports) > 0 && !s.listed(a)
+}
+
+// listed reports whether a reporting member has a virtual IP in its configuration.
+func (s *Snapshot) listed(a cluster.Address) bool {
+	return slices.ContainsFunc(s.reporting(), func(m string) bool { r := s.Reports[m]; return r.Link(a.Address) != nil })
 }
 
 // networkProblemAfter is how long a fault of a link or an interface must last to be a problem.

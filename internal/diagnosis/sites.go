@@ -169,7 +169,7 @@ func (s *Snapshot) awaitsPrimary(a cluster.Address) bool {
 			return false
 		}
 	}
-	return a.Holder == "" && slices.ContainsFunc(s.reporting(), func(m string) bool { r := s.Reports[m]; return r.Link(a.Address) != nil })
+	return a.Holder == "" && s.listed(a)
 }
 
 // siteUnprotected finds that only standbys at the primary's site confirm commits, although failover.synchronous_site

@@ -35,6 +35,19 @@ func confirmedBy(s *Snapshot, standbys ...string) {
 	s.State.Guarantee, s.State.Sync = g, cluster.Sync{Method: cluster.SyncAny, Num: 1, Standbys: standbys}
 }
 
+// TestAddressOfLostSite loses a site that had the leader, so that the new leader has no report from there.
+func TestAddressOfLostSite(t *testing.T) {
+	s := twoSites("east")
+	s.State.Addresses = []cluster.Address{{Address: "10.2.0.100/24", Holder: "h3"}}
+	delete(s.Reports, "h3")
+	for want, lost := range []bool{false, true} {
+		s.Members[2].Lost = lost
+		if got := addresses(s); len(got) != want {
+			t.Errorf("lost %t: got the findings %+v, want %d", lost, got, want)
+		}
+	}
+}
+
 func TestSites(t *testing.T) {
 	for _, tt := range []struct {
 		name, witness   string

@@ -55,7 +55,7 @@ func (s Situation) compareStandby(own string, mine cluster.Observation, b cluste
 	}
 	switch {
 	case !theirs.Ready:
-		return fmt.Errorf("%s responds, but its WAL position cannot be read (%s); wait until it accepts connections, or stop that server to give up its WAL",
+		return fmt.Errorf("%s responds, but its WAL position cannot be read (%s); wait until it accepts connections, or stop that server and add --ignore-stopped to give up its WAL",
 			b.Name, theirs.Failure())
 	case theirs.SystemID != s.State.SystemID:
 		return nil
@@ -71,14 +71,14 @@ func (s Situation) compareStandby(own string, mine cluster.Observation, b cluste
 	case theirs.LSN <= mine.LSN:
 		return nil
 	case theirs.Timeline < s.State.Timeline && !s.State.Ancestor(theirs.Timeline, theirs.LSN):
-		return fmt.Errorf("%s has WAL that %s lacks, but of the earlier timeline %d; stop that server to give up its WAL", b.Name, own, theirs.Timeline)
+		return fmt.Errorf("%s has WAL that %s lacks, but of the earlier timeline %d; stop that server and add --ignore-stopped to give up its WAL", b.Name, own, theirs.Timeline)
 	}
 	return fmt.Errorf("%s has more WAL than %s (%v against %v); %s", b.Name, own, theirs.LSN, mine.LSN, alternatives(b))
 }
 
 // alternatives returns the operator's choices if the server b prevents a takeover.
 func alternatives(b cluster.Backend) string {
-	giveUp := "stop that server to give up its commits"
+	giveUp := "stop that server and add --ignore-stopped to give up its commits"
 	if b.Agent == "" {
 		return giveUp
 	}

@@ -23,6 +23,8 @@ type Situation struct {
 	NoCarrier   bool           // no interface of those virtual IPs has a carrier
 	DiskFailed  bool           // the member cannot write to its data_dir
 	Local       *cluster.Local // report of the member's agent, or nil
+	// Survivors has the other members whose hosts are on, by name.
+	Survivors map[string]Survivor
 }
 
 // hasPrimary reports whether the member's server is the primary, or was the last one.

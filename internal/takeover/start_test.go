@@ -27,7 +27,9 @@ func TestStartWithSites(t *testing.T) {
 		"witness with a lease":          {two, true, map[string]Answer{"w": voting}, 0},
 		"running neighbor":              {two, true, map[string]Answer{"h2": voting}, 0},
 		"one host of the site responds": {two, true, map[string]Answer{"h3": starting}, time.Minute},
-		"restart of pgproxy":            {two, false, nil, time.Minute},
+		"restart of the whole site":     {two, false, map[string]Answer{"h2": starting, "w": starting}, SiteWait},
+		"rolling restart":               {two, false, map[string]Answer{"h2": voting}, 0},
+		"long stop, idle witness":       {two, false, map[string]Answer{"w": {Relation: Same, Voting: true, IdleWitness: true, Idle: time.Hour}}, SiteWait},
 		"restart, idle witness":         {two, false, map[string]Answer{"w": idle}, 0},
 		"three sites, idle witness":     {three, true, map[string]Answer{"w": idle}, time.Minute},
 		"three sites, own majority":     {lopsided, true, map[string]Answer{"h2": starting, "h3": starting}, SiteWait},
@@ -38,6 +40,20 @@ func TestStartWithSites(t *testing.T) {
 		}
 		if early := tt.want > 0 && s.MayVote(tt.want-1); early || !s.MayVote(tt.want) {
 			t.Errorf("%s: MayVote is %t before %v and %t then, want false and true", name, early, tt.want, s.MayVote(tt.want))
+		}
+	}
+}
+
+func TestStartAfterOwnTakeover(t *testing.T) {
+	state := &cluster.State{Sites: map[string]string{"h1": "east", "h3": "west"}, Takeovers: []cluster.Takeover{{Member: "h3", Off: []string{"h1"}}}}
+	for _, tt := range []struct {
+		booted bool
+		voters []string
+		want   time.Duration
+	}{{false, []string{"h3"}, time.Minute}, {true, []string{"h3"}, SiteWait}, {false, []string{"h1", "h3"}, SiteWait}} {
+		s := Start{Member: "h3", Candidates: []string{"h1"}, Voters: tt.voters, State: state, Booted: tt.booted, Wait: time.Minute}
+		if got := s.Limit(); got != tt.want {
+			t.Errorf("booted %t, voters %q: Limit() = %v, want %v", tt.booted, tt.voters, got, tt.want)
 		}
 	}
 }

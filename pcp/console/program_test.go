@@ -332,7 +332,7 @@ func TestCutOff(t *testing.T) {
 		respondWith(`[{"name":"h1","address":"10.77.0.11:5432","status":"up","role":"unknown","was":"primary"}]`)(w, r)
 	}}.serve(t)
 	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: the last known primary is h1, but another server may have been promoted. Repeat your command on h2 or h3. " +
-		"If the lost hosts are off, run pgproxy takeover here.\n"
+		"If the lost hosts are off, run pgproxy takeover on a host with a usable server.\n"
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes")
 	if status != exitFailure || stderr != "" || !strings.HasPrefix(stdout, notice+"\nNAME ") {
 		t.Errorf("nodes: status %d, stdout %q, stderr %q", status, stdout, stderr)

@@ -358,11 +358,15 @@ func (s clusterStatus) commitsWait() bool {
 	return s.Watchdog.Outage != nil && s.Watchdog.Outage.CommitsWait() || s.problem("commits_wait") != nil
 }
 
-// virtualIPs returns a text of the form "ADDRESS on MEMBER" for each assigned virtual IP.
+// virtualIPs returns a text of the form "ADDRESS on MEMBER" for each assigned virtual IP, or says that its holder is lost.
 func (s clusterStatus) virtualIPs() (all []string) {
 	for _, m := range s.Watchdog.Members {
 		for _, address := range m.VIP {
-			all = append(all, address+" on "+m.Name)
+			if m.State == "lost" {
+				all = append(all, address+" not served ("+m.Name+" is lost)")
+			} else {
+				all = append(all, address+" on "+m.Name)
+			}
 		}
 	}
 	return all

@@ -229,7 +229,11 @@ func watchdogTable(w pcp.Watchdog, v view) string {
 		if m.Differs != "" {
 			configuration = m.Differs
 		}
-		rows[i] = []string{m.Name, orDash(m.Address), m.State, kind, orDash(strings.Join(m.VIP, " ")), configuration, orDash(m.Version)}
+		served := m.VIP
+		if m.State == "lost" {
+			served = nil
+		}
+		rows[i] = []string{m.Name, orDash(m.Address), m.State, kind, orDash(strings.Join(served, " ")), configuration, orDash(m.Version)}
 	}
 	return text + v.table(withSites(columns, rows, func(i int) string { return w.Members[i].Site })) + linksTable(w.Members, v)
 }

@@ -229,3 +229,11 @@ func TestStatusNamesWhatATakeoverWaitsFor(t *testing.T) {
 		}
 	}
 }
+
+func TestLostMemberServesNoAddress(t *testing.T) {
+	var s clusterStatus
+	s.Watchdog.Members = []pcp.Member{{Name: "h1", State: "leader", VIP: []string{"a"}}, {Name: "h3", State: "lost", VIP: []string{"b"}}}
+	if got, want := strings.Join(s.virtualIPs(), "; "), "a on h1; b not served (h3 is lost)"; got != want {
+		t.Errorf("virtualIPs() = %q, want %q", got, want)
+	}
+}

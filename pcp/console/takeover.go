@@ -12,16 +12,17 @@ import (
 )
 
 func (c *console) takeoverCommand() *cobra.Command {
-	var acceptLoss bool
+	var acceptLoss, ignoreStopped bool
 	cmd := &cobra.Command{
 		Use:   "takeover",
 		Short: "Continue on this host after the majority was lost",
-		Long: `Continue the cluster on this host after the majority was lost. First switch off the hosts that you
-cannot reach. On the others, stop pgproxy, but leave a standby running. A takeover while another
-member or primary is running can result in two primaries.
+		Long: `Continue the cluster on this host after the majority was lost. Use the host that pgproxy status names.
+First switch off the hosts that you cannot reach. On the others, stop pgproxy, but leave a standby
+running. A takeover while another member or primary is running can result in two primaries.
 
-The command refuses while another server responds as a primary or has more WAL, and names that
-server. Otherwise it shows what may be lost and asks for confirmation. Without a terminal it
+The command refuses while another server responds as a primary or may have more WAL, and names that
+server. That includes a stopped server on a running host, unless you give --ignore-stopped.
+Otherwise it shows what may be lost and asks for confirmation. Without a terminal it
 requires --yes, which states that no other member runs. If acknowledged commits may be lost, it also
 requires --accept-loss. It keeps the cluster state and the history, promotes this host's server if
 necessary, and returns when the primary accepts commits. With failover.synchronous: strict,
@@ -34,17 +35,25 @@ The other hosts rejoin by themselves. Start them one at a time.`,
 			if err != nil {
 				return "", err
 			}
+			takeOver := client.Takeover
+			if plan.Stopped != "" {
+				if !ignoreStopped || !acceptLoss {
+					return "", fmt.Errorf("%s; nothing was changed", plan.Stopped)
+				}
+				takeOver = client.TakeoverIgnoringStopped
+			}
 			if plan.Loss != "" && !acceptLoss {
 				return "", fmt.Errorf("%s; to give up those commits, run pgproxy takeover --accept-loss; nothing was changed", plan.Loss)
 			}
 			if err := c.prompt.require(plan.Question()); err != nil {
 				return "", err
 			}
-			sentence, err := client.Takeover(ctx, acceptLoss, c.printEvent)
+			sentence, err := takeOver(ctx, acceptLoss, c.printEvent)
 			return sentence, explainInterruption(ctx, err, "the takeover")
 		}),
 	}
 	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "give up the commits that exist only on the other hosts")
+	cmd.Flags().BoolVar(&ignoreStopped, "ignore-stopped", false, "with --accept-loss, also give up the WAL of stopped servers on running hosts")
 	cmd.Flags().BoolVarP(&c.prompt.yes, "yes", "y", false, "confirm that no other member runs")
 	return cmd
 }

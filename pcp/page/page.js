@@ -82,7 +82,7 @@ const pageOf = member => `${location.protocol}//${host(member.address)}${locatio
 
 const members = () => state.status.watchdog.members || [];
 const primary = () => state.status.nodes.find(n => n.role === 'primary');
-const holders = () => members().filter(m => m.vip.length);
+const holders = () => members().filter(m => m.vip.length && m.state !== 'lost');
 const STEPS = {checkpoint: 0, drain: 0, barrier: 1, stop: 1, detach: 1, promote: 2, restart: 2};
 // stopped reports whether clients are unable to write, for any reason.
 const stopped = () => !!(state.status.watchdog.outage || state.status.watchdog.paused) || !primary() || primary().status === 'down' ||
@@ -106,15 +106,17 @@ function verdict() {
   if (cut && cut.fault) {
     return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} cannot serve clients.`, go: others, text: sentence(cut.fault), act: `Run pgproxy status on ${member}.`};
   }
+  const takeover = cut && `run pgproxy takeover on ${cut.takeover_on || 'a host with a usable server'}.`;
   if (cut && cut.awaited_site) {
     return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} is waiting for the site ${cut.awaited_site}.`, go: [],
-      text: 'This host has booted, and that site may have taken over. The wait lasts up to 24 hours.', act: `Repair the link, or run pgproxy status on ${member}.`};
+      text: 'That site may have taken over while this one was stopped. The wait lasts up to 24 hours.',
+      act: `Repair the link. If ${cut.awaited_site} is off and has not taken over, ${takeover}`};
   }
   if (cut) {
     return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} is cut off: it has no majority.`, go: others,
       text: cut.primary ? `The last known primary is ${cut.primary}, but another server may have been promoted.` :
         'There was no primary at that time, but a server may have been promoted since.',
-      act: `Open the page of ${list(cut.others, 'or')}.`};
+      act: `Open the page of ${list(cut.others, 'or')}. If the lost hosts are off, ${takeover}`};
   }
   if (state.notes.some(p => p.kind === 'standby_cluster')) {
     const tone = state.problems.length ? 'warn' : 'ok';
@@ -233,7 +235,7 @@ function drawMap() {
   drawing++;
   const slim = innerWidth <= 860, {status, load} = state, nodes = status.nodes, p = primary(), operation = status.watchdog.operation;
   const rows = Math.max(nodes.length, members().length), first = slim ? 4 : 2, all = holders();
-  const holder = all[0] || members().find(m => m.name === state.member), known = !status.cut_off;
+  const holder = all.find(m => p && m.site === p.site) || all[0] || members().find(m => m.name === state.member), known = !status.cut_off;
   const addresses = all.flatMap(m => m.vip).map(a => a.replace(/\/\d+$/, ''));
   [['Clients', 'your applications', 1], ['Virtual IP', 'never changes', 3], ['Members', 'pgproxy on each host', 5], ['Servers', 'PostgreSQL', 7]].forEach(([title, text, column], i) => {
     if (i !== 1 || addresses.length) card('head ' + i, slim ? `3 / ${i > 2 ? 4 : 2}` : `1 / ${column}`, 'hd' + (i < 2 ? ' x' : ''), ['h3', title], ['span', text]);

@@ -114,6 +114,18 @@ func testPage(t *testing.T, url string) {
 	if want := "standby 25,avoidable 75"; bar != want {
 		t.Errorf("the bar of reads is %q, want %q", bar, want)
 	}
+	var shown string
+	must(t, b.Eval(t.Context(), `((kept) => {
+		state = structuredClone(kept);
+		state.status.watchdog.members = [{name: 'a', state: 'lost', vip: ['x']}, {name: 'b', state: 'leader', vip: ['y']}];
+		state.status.cut_off = {others: ['a'], takeover_on: 'b'};
+		const shown = holders().map(m => m.name) + ': ' + verdict().act;
+		state = kept;
+		return shown;
+	})(state)`, &shown))
+	if want := "b: Open the page of a. If the lost hosts are off, run pgproxy takeover on b."; shown != want {
+		t.Errorf("the holders and the advice after a loss are %q, want %q", shown, want)
+	}
 	if logged := b.Logged(); len(logged) > 0 {
 		t.Errorf("the browser logged %q", logged)
 	}

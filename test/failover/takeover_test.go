@@ -180,7 +180,7 @@ func TestTakeover(t *testing.T) {
 }
 
 // TestTakeoverComparesServers tries a takeover on the standby that lacks an acknowledged row, and then follows the
-// advice of its refusal.
+// advice of its refusal. The primary's host stays on.
 func TestTakeoverComparesServers(t *testing.T) {
 	pgtest.Long(t)
 	in := startWithTimers(t.Context(), t, rig.Options{
@@ -210,15 +210,16 @@ func TestTakeoverComparesServers(t *testing.T) {
 		})
 	}
 	refuses("h1 responds as a primary")
-	p.must(powerOff(p.h1))
+	p.must(p.h1.KillServer())
 	refuses("h2 has more WAL than h3")
 
 	p.must(h3.KillMember())
 	<-p.h2.MemberEnded()
 	p.must(p.h2.StartMember())
-	p.says(p.h2, "status", "pgproxy takeover")
-	p.refused(p.h2, "Have you switched off h1, and stopped pgproxy on h3?", "takeover", "--accept-loss")
-	p.order(p.h2, "takeover", "--yes", "--accept-loss")
+	p.says(p.h2, "status", "pgproxy takeover on h1")
+	p.refused(p.h2, "h1 was the last primary and its host is on", "takeover", "--yes", "--accept-loss")
+	p.refused(p.h2, "Have you switched off h1, and stopped pgproxy on h3?", "takeover", "--accept-loss", "--ignore-stopped")
+	p.order(p.h2, "takeover", "--yes", "--accept-loss", "--ignore-stopped")
 	p.writes()
 	p.must(h3.ThawServer())
 }

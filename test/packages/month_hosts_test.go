@@ -96,7 +96,7 @@ func (s *site) loseTwoHosts() {
 		s.powerOff(name, s.hosts[name])
 	}
 	h1.awaitOutput("pgproxy status", "HAS NO MAJORITY")
-	h1.follow("", readProcedure(s.t, "two-hosts.md", "Taking over").step(2, "takeover", "takeover --accept-loss --yes"))
+	h1.follow("", readProcedure(s.t, "two-hosts.md", "Taking over").step(4, "takeover", "takeover --accept-loss --yes"))
 	s.writer.AwaitWrite(time.Now())
 
 	back := readProcedure(s.t, "administration.md", "Return to three hosts")

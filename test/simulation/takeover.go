@@ -24,7 +24,7 @@ const (
 	noMistake            mistake = ""
 	voteWithoutAsking    mistake = "a starting member votes without asking"
 	idleWitnessVouches   mistake = "a witness without a lease ends the wait of a booted site"
-	shortWaitForSite     mistake = "a booted site waits only start_wait for the other"
+	shortWaitForSite     mistake = "a starting site waits only start_wait for the other"
 	ignoreSplit          mistake = "two clusters that meet keep writing"
 	alwaysRejoin         mistake = "a member of an older cluster always rejoins"
 	neverRejoin          mistake = "a lost host never rejoins"
@@ -199,7 +199,8 @@ func (s *site) orderTakeover(h *siteHost) {
 		case o.up && s.careless:
 			s.excused = true
 		default:
-			o.up, o.booted = false, true
+			// Without a running witness, a site is also safe if only its services were stopped.
+			o.up, o.booted = false, o.booted || !o.state.HasSites() || s.host("w").up
 		}
 	}
 	v := s.situation(h)
@@ -301,10 +302,10 @@ func (s *site) meet(h *siteHost) {
 func (s *site) considerVoting(h *siteHost) {
 	candidates := slices.DeleteFunc([]string{"h1", "h2"}, func(name string) bool { return name == h.name })
 	waited := s.now - h.started
-	start := takeover.Start{Member: h.name, Candidates: candidates, Answers: h.answers, State: h.state, Booted: h.booted, Wait: siteStartWait}
+	start := takeover.Start{Member: h.name, Candidates: candidates, Voters: h.voters, Answers: h.answers, State: h.state, Booted: h.booted, Wait: siteStartWait}
 	h.voting = s.mistake == voteWithoutAsking || start.MayVote(waited) || s.mistake == shortWaitForSite && waited >= siteStartWait
 	_, heardWest := h.answers["h2"]
-	awaitsWest := h.booted && h.state.MemberSite(h.name) == "east" && !heardWest
+	awaitsWest := (h.booted || slices.Contains(h.voters, "h2")) && h.state.MemberSite(h.name) == "east" && !heardWest
 	if h.booted = h.booted && !h.voting; awaitsWest {
 		if waited == siteStartWait && !h.voting {
 			s.count["site awaited"]++

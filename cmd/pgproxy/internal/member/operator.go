@@ -94,6 +94,8 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Watchdog: func() pcp.WatchdogStatus { return s.watchdogStatus(context.Background()) },
 		LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.removeMember,
 		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin, NewJoinToken: s.watchdog.NewToken,
+		TakeoverIgnoringStopped: s.watchdog.TakeoverIgnoringStopped,
+
 		Outcome: s.outcome, Fault: s.fault, FenceError: s.watchdog.FenceError, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
 		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing,
 		RefusedClients: s.upstream.RefusedClients,
@@ -112,7 +114,7 @@ func (s *stack) planTakeover(ctx context.Context) (pcp.TakeoverPlan, error) {
 		return pcp.TakeoverPlan{}, err
 	}
 	shown := pcp.NewTakeoverPlan(s.cfg.Name, plan.Off, plan.Loss, plan.State)
-	shown.Standbys = plan.Standbys
+	shown.Standbys, shown.Stopped = plan.Standbys, plan.Stopped
 	return shown, nil
 }
 
@@ -230,7 +232,7 @@ func (s *stack) fault() string {
 func (s *stack) watchdogStatus(ctx context.Context) pcp.WatchdogStatus {
 	status := s.watchdog.Status(ctx)
 	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, Links: s.watchdog.Links(), Awaited: status.Awaited}
-	out.AwaitedSite = status.AwaitedSite
+	out.AwaitedSite, out.TakeoverOn = status.AwaitedSite, s.watchdog.TakeoverHost(s.monitor.Observations())
 	if s.cfg.Watchdog != nil {
 		out.Interfaces, out.Started = s.member.interfaces.current(), s.member.began
 		out.Indispensable, out.SlowDevices = s.watchdog.Indispensable(), s.watchdog.SlowDevices()
@@ -238,7 +240,7 @@ func (s *stack) watchdogStatus(ctx context.Context) pcp.WatchdogStatus {
 	}
 	for _, member := range status.Members {
 		out.Members = append(out.Members, pcp.MemberStatus{
-			Name: member.Name, Address: member.Address, Witness: member.Witness, State: string(member.State), Tolerated: member.Tolerated,
+			Name: member.Name, Address: member.Address, Witness: member.Witness, State: string(member.State), Tolerated: member.Tolerated, NoVote: member.NoVote,
 		})
 	}
 	return out

@@ -1,0 +1,86 @@
+package watchdog
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/takeover"
+)
+
+// watchSurvivors keeps peers.survivors current while this member has no lease. The other members must be stopped for
+// a takeover, so they have to be asked for the WAL of their stopped servers before (S10).
+func (w *Watchdog) watchSurvivors(ctx context.Context) {
+	if w.cfg.standalone() || w.deps.ProbeAll == nil {
+		return
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(discoverInterval):
+		}
+		var found map[string]takeover.Survivor
+		if !time.Now().Before(w.LeaseEnd()) {
+			found = w.findSurvivors(ctx, w.discoverMembers(ctx, helloRequest{}))
+		}
+		w.peers.survivors.Store(&found)
+	}
+}
+
+// findSurvivors returns the other members whose hosts are on. responses has the members that have just responded.
+func (w *Watchdog) findSurvivors(ctx context.Context, responses map[string]memberInfo) map[string]takeover.Survivor {
+	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
+	defer cancel()
+	found, contacts := map[string]takeover.Survivor{}, w.contacts()
+	on := make(chan string, len(contacts))
+	var dials sync.WaitGroup
+	for name, address := range contacts {
+		if h, ok := responses[name]; ok {
+			found[name] = takeover.Survivor{Running: true, Data: h.Data}
+			continue
+		}
+		dials.Go(func() {
+			conn, err := w.dialer(ctx, "tcp", address)
+			if err == nil {
+				conn.Close()
+			}
+			if err == nil || errors.Is(err, syscall.ECONNREFUSED) {
+				on <- name
+			}
+		})
+	}
+	dials.Wait()
+	close(on)
+	for name := range on {
+		found[name] = takeover.Survivor{Data: valueOf(&w.peers.survivors)[name].Data}
+	}
+	return found
+}
+
+// lastKnown returns the part of situation that describes the servers. It does not read the Raft log again.
+func (w *Watchdog) lastKnown() takeover.Situation {
+	return takeover.Situation{
+		Member: w.deps.Name, State: w.LastKnownState(), DiskFailed: w.DiskFault() != "", Local: w.report().Local, Survivors: valueOf(&w.peers.survivors),
+	}
+}
+
+// TakeoverHost returns the member on whose host an operator should take over. seen has the last probe of each backend.
+// It returns "" if this member has a lease, or knows of no suitable host that is on.
+func (w *Watchdog) TakeoverHost(seen map[string]cluster.Observation) string {
+	switch {
+	case time.Now().Before(w.LeaseEnd()):
+		return ""
+	case w.LastKnownState().FailsOver(w.deps.ProbeAll != nil):
+		seen = maps.Clone(seen) // a probe from before the loss of the majority does not show that a host is on
+		maps.DeleteFunc(seen, func(_ string, o cluster.Observation) bool { return o.At.Before(w.LeaseEnd()) })
+		return w.lastKnown().BestHost(seen)
+	case w.deps.Witness:
+		return ""
+	}
+	return w.deps.Name // a takeover promotes no server, so any member will do
+}
