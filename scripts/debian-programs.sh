@@ -42,10 +42,10 @@ apt=(-q -o "Dir::Etc::sourcelist=$PWD/apt/sources.list" -o Dir::Etc::sourceparts
 apt-get "${apt[@]}" update
 
 # Select the requested packages, those of PostgreSQL and Python, and the libraries. Skip the JIT compiler and
-# packages that are needed only for installation.
+# packages that are needed only for installation. Name their versions, because PACKAGE/SUITE may have chosen them.
 packages=$(apt-get "${apt[@]}" --simulate --no-install-recommends install "$@" |
 	awk -v wanted=" $* " '$1 == "Inst" && $2 !~ /^lib(llvm|perl|z3|.*-perl$)/ &&
-		(index(wanted, " " $2 " ") || $2 ~ /^(postgresql-(client-)?[0-9]+|lib.*|python3.*|zlib1g)$/) {print $2}')
+		(index(wanted, " " $2 " ") || $2 ~ /^(postgresql-(client-)?[0-9]+|lib.*|python3.*|zlib1g)$/) {print $2 "=" substr($3, 2)}')
 mkdir packages
 (cd packages && apt-get "${apt[@]}" download $packages)
 (cd packages && apt-get "${machine[@]}" download patchelf)

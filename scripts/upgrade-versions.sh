@@ -15,6 +15,7 @@ unpack() {
 unpack 13 'bullseye bullseye-security'
 unpack 17 'trixie trixie-security' postgresql-17-pgvector
 programs=usr/bin/pgbackrest unpack 18 forky postgresql-18-pgvector pgbackrest
+"$(dirname "$0")/postgres-version.sh" 19 "$directory/19"
 
 # The upgrade from 17 starts with an earlier minor release. 17.12 adds an option to each column that 18.6 cannot restore.
 if [ ! -e "$directory/17.10/usr/share/postgresql/17" ]; then
