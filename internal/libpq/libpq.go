@@ -26,14 +26,14 @@ func ParseConfig(conninfo string) (*pgconn.Config, error) {
 	return cfg, nil
 }
 
-// connectionKeywords lists the libpq keywords, up to PostgreSQL 18, that pgx does not know.
+// connectionKeywords lists the libpq keywords, up to PostgreSQL 19, that pgx does not know.
 var connectionKeywords = map[string]bool{
 	"hostaddr": true, "fallback_application_name": true, "replication": true, "load_balance_hosts": true,
 	"keepalives": true, "keepalives_idle": true, "keepalives_interval": true, "keepalives_count": true, "tcp_user_timeout": true,
 	"sslcompression": true, "sslcrl": true, "sslcrldir": true, "sslkeylogfile": true, "requirepeer": true,
 	"ssl_min_protocol_version": true, "ssl_max_protocol_version": true,
 	"gssencmode": true, "gsslib": true, "gssdelegation": true, "scram_client_key": true, "scram_server_key": true,
-	"oauth_issuer": true, "oauth_client_id": true, "oauth_client_secret": true, "oauth_scope": true,
+	"oauth_issuer": true, "oauth_client_id": true, "oauth_client_secret": true, "oauth_scope": true, "oauth_ca_file": true,
 }
 
 // UnknownKeywords returns the keywords in a connection string that libpq would reject. It returns an error if

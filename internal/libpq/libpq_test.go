@@ -24,7 +24,7 @@ func TestKeywords(t *testing.T) {
 }
 
 func TestUnknownKeywords(t *testing.T) {
-	got, err := UnknownKeywords("keepalives_idle=30 keepalive_idle=30 dbname=postgres sslmode=require work_mem=8MB")
+	got, err := UnknownKeywords("keepalives_idle=30 keepalive_idle=30 oauth_ca_file=ca.crt servicefile=services dbname=postgres sslmode=require work_mem=8MB")
 	if err != nil || !slices.Equal(got, []string{"keepalive_idle", "work_mem"}) {
 		t.Errorf("unknown: %q, %v", got, err)
 	}

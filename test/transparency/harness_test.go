@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -39,7 +41,10 @@ func startCluster(t *testing.T) *environment {
 	return env
 }
 
-// scripts parses all scripts and returns them sorted by file name.
+// versionSuffix matches the name of a script that only some major versions of PostgreSQL can run.
+var versionSuffix = regexp.MustCompile(`-(since|before)-(\d+)\.txt$`)
+
+// scripts parses the scripts for the server's version and returns them sorted by file name.
 func scripts(t *testing.T) []*wirescript.Script {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(scriptDir, "*.txt"))
@@ -51,6 +56,12 @@ func scripts(t *testing.T) []*wirescript.Script {
 	}
 	var all []*wirescript.Script
 	for _, f := range files {
+		if m := versionSuffix.FindStringSubmatch(f); m != nil {
+			if limit, _ := strconv.Atoi(m[2]); (pgtest.Major(t) >= limit) != (m[1] == "since") {
+				t.Logf("%s is for other versions of PostgreSQL", filepath.Base(f))
+				continue
+			}
+		}
 		text, err := os.ReadFile(f)
 		if err != nil {
 			t.Fatal(err)
