@@ -249,7 +249,8 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 		current_user, current_setting('is_superuser'), current_setting('wal_level'), current_setting('hot_standby'), current_setting('full_page_writes'),
 		current_setting('wal_log_hints') = 'on' OR current_setting('data_checksums') = 'on',
 		current_setting('max_wal_senders'), current_setting('max_replication_slots'),
-		(SELECT count(*) FROM pg_replication_slots WHERE NOT starts_with(slot_name, '`+plan.SlotPrefix+`')),
+		(SELECT count(*) FROM pg_replication_slots WHERE NOT starts_with(slot_name, '`+plan.SlotPrefix+`')
+			AND NOT (temporary AND starts_with(slot_name, 'pg_repack_'))), -- REPACK has max_repack_replication_slots
 		(SELECT string_agg(DISTINCT application_name, ', ') FROM pg_stat_replication r
 			WHERE sync_state IN ('sync', 'quorum') AND (replay_lsn IS NULL OR EXISTS (
 				SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND slot_type = 'logical'))),

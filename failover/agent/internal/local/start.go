@@ -75,6 +75,9 @@ func (s *Server) Start(ctx context.Context) error {
 		}
 		return err
 	}
+	if err := s.discardConflictSlot(); err != nil {
+		return fmt.Errorf("start server: %w", err)
+	}
 	s.cfg.BeforeStart(ctx)
 	ended, err := s.launch(ctx)
 	if err != nil && ctx.Err() != nil {
