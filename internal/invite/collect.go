@@ -57,7 +57,7 @@ func (c *Collector) Add(r Reference, parse func(line string) []Reference) error 
 	if err != nil || parse == nil {
 		return err
 	}
-	for line := range strings.Lines(string(content)) {
+	for line := range strings.Lines(continuation.ReplaceAllString(string(content), "")) {
 		for _, r := range parse(strings.TrimRight(line, "\r\n")) {
 			if err := c.Add(Reference{r.Directive, pgconf.Resolve(path, r.Path)}, parse); err != nil {
 				return err
@@ -98,6 +98,9 @@ func (c *Collector) list(dir string) ([]string, error) {
 	}
 	return pgconf.List(dir)
 }
+
+// continuation matches the end of a line that continues on the next one.
+var continuation = regexp.MustCompile(`\\\r?\n`)
 
 // ruleToken matches a comment or a token in a line of pg_hba.conf or pg_ident.conf.
 var ruleToken = regexp.MustCompile(`#.*|(?:"[^"]*"|[^\s,#"])+`)

@@ -140,9 +140,11 @@ type Postgres struct {
 	ConfigFile string `json:"config_file"`
 	HBAFile    string `json:"hba_file"`
 	IdentFile  string `json:"ident_file"`
-	// Files holds those three files, all files that they include, and Debian's files environment and pg_ctl.conf.
+	// Files holds those three files, any hosts_file in use, all files that they include, and Debian's files environment and pg_ctl.conf.
 	// It omits postgresql.auto.conf, which is part of a base backup, and the server's certificate and key.
 	Files []File `json:"files"`
 	// Directories lists the targets of include_dir, which must exist even if they are empty.
 	Directories []string `json:"directories,omitempty"`
+	// SNIFiles lists the certificates and keys that hosts_file names. These paths may be relative to the data directory.
+	SNIFiles []string `json:"sni_files,omitempty"`
 }

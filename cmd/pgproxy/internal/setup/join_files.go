@@ -161,7 +161,14 @@ func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.
 		j.files.directories = append(j.files.directories, t.localPath(dir))
 	}
 	tls = pgconf.TLSFiles(t.values, j.server.DataDirectory)
+	needed := map[string]string{} // the setting that needs each path
 	for name, path := range tls {
+		needed[path] = name
+	}
+	for _, path := range o.Postgres.SNIFiles {
+		needed[absoluteFrom(j.server.DataDirectory, path)] = "hosts_file"
+	}
+	for path, name := range needed {
 		content, err := j.readOwnFile(path)
 		inData := isWithin(path, j.server.DataDirectory)
 		if err != nil && inData { // A base backup would bring the primary's file too.
@@ -172,7 +179,7 @@ func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.
 		}
 		if inData {
 			mode := fs.FileMode(0o640) // The data directory decides whether the group has access.
-			if path == tls["ssl_key_file"] {
+			if path == tls["ssl_key_file"] || name == "hosts_file" {
 				mode = 0o600
 			}
 			j.files.postgres[path] = invite.File{Mode: mode, Content: content}

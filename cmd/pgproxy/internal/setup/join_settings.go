@@ -181,6 +181,8 @@ func (t *translation) localPath(path string) string {
 		return ownFile("hba_file", "pg_hba.conf")
 	case path == t.primary.IdentFile:
 		return ownFile("ident_file", "pg_ident.conf")
+	case path == filepath.Join(t.primary.DataDirectory, invite.HostsFile): // Debian leaves it there too.
+		return filepath.Join(t.server.DataDirectory, invite.HostsFile)
 	case isWithin(path, theirs):
 		return ours + strings.TrimPrefix(path, theirs)
 	case isWithin(path, t.primary.DataDirectory):

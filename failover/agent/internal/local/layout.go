@@ -74,7 +74,9 @@ func (l *Layout) Share() (*invite.Postgres, error) {
 	}
 	var c invite.Collector
 	dir := filepath.Dir(l.ConfigFile)
-	err := errors.Join(
+	sniFiles, err := c.AddHosts(l.ConfigFile, l.DataDirectory)
+	err = errors.Join(
+		err,
 		c.AddSettings(l.ConfigFile),
 		c.Add(invite.Include(l.HBAFile), invite.RuleReferences),
 		c.Add(invite.IncludeIfExists(l.IdentFile), invite.RuleReferences),
@@ -86,6 +88,6 @@ func (l *Layout) Share() (*invite.Postgres, error) {
 	}
 	return &invite.Postgres{
 		Major: l.Version / 10000, DataDirectory: l.DataDirectory, ConfigFile: l.ConfigFile, HBAFile: l.HBAFile, IdentFile: l.IdentFile,
-		Files: c.Files, Directories: c.Directories,
+		Files: c.Files, Directories: c.Directories, SNIFiles: sniFiles,
 	}, nil
 }
