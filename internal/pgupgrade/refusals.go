@@ -17,11 +17,13 @@ const Manual = `; follow "Major upgrade by hand" in upgrades.md instead`
 // These are the major versions to which an upgrade is tested.
 const (
 	oldestTarget = 17
-	newestTarget = 18
+	newestTarget = 19
 	// keepsSlots is the first version whose logical slots pg_upgrade carries over.
 	keepsSlots = 17
 	// keepsStatistics is the first version that gets the planner's statistics from pg_upgrade.
 	keepsStatistics = 18
+	// changesDefaults is the version that turns jit off, and needs twice the max_locks_per_transaction for as many locks.
+	changesDefaults = 19
 )
 
 // plainPath matches the paths that need no quoting in pg_upgrade's shell commands, in a pattern or in a configuration file.
@@ -70,6 +72,9 @@ type Facts struct {
 	ArchiveCommand   string
 	ArchiveLibrary   string
 	RestoreCommand   string
+
+	DefaultJIT bool // jit is on only because that is the default
+	MaxLocks   int  // max_locks_per_transaction, or 0 if it is not set
 }
 
 const factsQuery = `SELECT json_build_object(
@@ -85,6 +90,8 @@ const factsQuery = `SELECT json_build_object(
 	'OtherSlots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary AND slot_name !~ '^pgproxy_' ORDER BY 1),
 	'SynchronousNames', current_setting('synchronous_standby_names'), 'ArchiveMode', current_setting('archive_mode'),
 	'ArchiveCommand', current_setting('archive_command'), 'ArchiveLibrary', current_setting('archive_library', true),
+	'DefaultJIT', (SELECT setting::bool AND source = 'default' FROM pg_settings WHERE name = 'jit'),
+	'MaxLocks', (SELECT setting::int FROM pg_settings WHERE name = 'max_locks_per_transaction' AND source <> 'default'),
 	'RestoreCommand', current_setting('restore_command')) FROM pg_database WHERE datname = 'template0'`
 
 // Circumstances are what Refusal needs to know beyond the server.
@@ -139,6 +146,13 @@ func (f *Facts) Notes(p *Plan) (notes []string) {
 	note(len(f.Slots) > 0 && p.From >= keepsSlots, "These logical slots are kept: %s. A rollback may lose those that pgproxy slots does not show as protected.", strings.Join(f.Slots, ", "))
 	note(len(f.OtherSlots) > 0, "These physical slots are lost, and their receivers need new slots: %s.", strings.Join(f.OtherSlots, ", "))
 	note(p.To < keepsStatistics, "PostgreSQL %d starts without statistics. Sampling the tables adds to the pause.", p.To)
+	affected := func(name string) bool {
+		_, kept := p.CarryOver(name, "")
+		return kept && p.From < changesDefaults && p.To >= changesDefaults
+	}
+	note(f.DefaultJIT && affected("jit"), "PostgreSQL %d turns JIT compilation off. To keep it, prepare the hosts with --set jit=on.", p.To)
+	note(f.MaxLocks > 0 && affected("max_locks_per_transaction"), "PostgreSQL %d has room for half as many locks with the same settings. "+
+		"To keep their number, prepare the hosts with --set max_locks_per_transaction=%d.", p.To, 2*f.MaxLocks)
 	note(p.BeforeArchiving != "", "The new version archives WAL after this command has succeeded: %s", p.BeforeArchiving)
 	return append(notes, "Existing backups cannot restore the new version. Take a new one afterward.")
 }

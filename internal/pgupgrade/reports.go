@@ -19,7 +19,7 @@ const (
 
 var (
 	// errorLine matches the lines of a log that explain a failure. A server logs a wrong setting with the severity LOG.
-	errorLine = regexp.MustCompile(`(?m)(?:ERROR:|FATAL:|PANIC:|STATEMENT:|from TOC entry|LOG:  (?:unrecognized|invalid|syntax error)).*|^pg_dump\w*: (?:error|detail):.*`)
+	errorLine = regexp.MustCompile(`(?m)(?:ERROR:|FATAL:|PANIC:|STATEMENT:|from TOC entry|LOG:  (?:unrecognized|invalid|syntax error|.* not supported)).*|^pg_dump\w*: (?:error|detail):.*`)
 	// rejectedSetting matches the name of a setting in an error.
 	rejectedSetting = regexp.MustCompile(`ERROR:.* parameter ("[\w.]+")`)
 	// dumpedDatabase matches the name of the database in the log of pg_upgrade's call of pg_dump.

@@ -33,8 +33,8 @@ func TestComplete(t *testing.T) {
 		t.Log(strings.Join(forecast.Remaining, "\n"))
 		h.contains("the remaining work", forecast.Remaining, "in the database shop, update extensions: ALTER EXTENSION pg_trgm UPDATE;",
 			"another ICU: REINDEX INDEX public.german;", `ALTER COLLATION "de-x-icu" REFRESH VERSION`, "ALTER DATABASE shop REFRESH COLLATION VERSION")
-		if asked := strings.Contains(fmt.Sprint(forecast.Remaining), "PostgreSQL 18 ask: REINDEX INDEX public.trigrams;"); asked != (to == 18) {
-			t.Errorf("the remaining work is %q, want the trigram index only for PostgreSQL 18", forecast.Remaining)
+		if asked := strings.Contains(fmt.Sprint(forecast.Remaining), "PostgreSQL 18 ask: REINDEX INDEX public.trigrams;"); asked != (to >= 18) {
+			t.Errorf("the remaining work is %q, want the trigram index only for PostgreSQL 18 and later", forecast.Remaining)
 		}
 		must(t, h.linkAndUndo())
 

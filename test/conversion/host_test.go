@@ -41,7 +41,7 @@ func newHost(t *testing.T, to int, initdb ...string) *host {
 		return dir
 	}
 	oldBin, newBin := "/usr/lib/postgresql/15/bin", programs(fmt.Sprint("upgrade/", to), to)
-	if to == 18 { // The installed minor release may be too new. scripts/upgrade-versions.sh has the reason.
+	if to >= 18 { // The installed minor release may be too new. scripts/upgrade-versions.sh has the reason.
 		oldBin = programs("debian", 15)
 	}
 	old, err := pgserver.BinariesIn(oldBin)
@@ -180,7 +180,7 @@ func (h *host) equal(what, got, want string) {
 
 // eachTarget runs a test for each version to which pgproxy upgrades.
 func eachTarget(t *testing.T, test func(t *testing.T, to int)) {
-	for _, to := range []int{17, 18} {
+	for _, to := range []int{17, 18, 19} {
 		t.Run(fmt.Sprint(to), func(t *testing.T) { test(t, to) })
 	}
 }

@@ -94,13 +94,13 @@ func TestLinkStandby(t *testing.T) {
 	for _, c := range []struct {
 		from, to, wideRows int // Each row of wide fills a page, so 135,000 need a second segment.
 		initdb             []string
-	}{{13, 17, 1, nil}, {15, 18, 135_000, []string{"--data-checksums", "--allow-group-access"}}, {17, 18, 1, nil}} {
+	}{{13, 17, 1, nil}, {15, 18, 135_000, []string{"--data-checksums", "--allow-group-access"}}, {17, 18, 1, nil}, {18, 19, 1, nil}} {
 		t.Run(fmt.Sprint(c.from, " to ", c.to), func(t *testing.T) {
 			h := newHost(t, c.to, c.initdb...)
 			if c.from != 15 {
-				h.replaceOld(c.from, map[int]string{13: "13", 17: "17.10"}[c.from])
+				h.replaceOld(c.from, map[int]string{13: "13", 17: "17.10", 18: "18"}[c.from])
 			}
-			if c.from == 17 { // pg_upgrade carries the slot over, but the standby must not get it.
+			if c.from >= 17 { // pg_upgrade carries the slot over, but the standby must not get it.
 				h.run("sh", "-c", "echo wal_level = logical >>data/postgresql.conf; "+h.Old.Bin+"/pg_ctl restart -D data -l server.log")
 			}
 			h.sql("postgres", "CREATE TABLESPACE space LOCATION '"+h.root+"/space'; CREATE DATABASE stock; CREATE DATABASE far TABLESPACE space")
@@ -108,7 +108,7 @@ func TestLinkStandby(t *testing.T) {
 			h.sql("far", "CREATE TABLE t AS SELECT 'far' v")
 			h.sql("stock", fmt.Sprintf("%s; INSERT INTO wide SELECT n, repeat('x', 500) FROM generate_series(1, %d) n; %s", stock, c.wideRows, changeStock))
 			must(t, h.Create(t.Context(), pgupgrade.Circumstances{}))
-			if c.from == 17 { // Create refuses a slot without a consumer.
+			if c.from >= 17 { // Create refuses a slot without a consumer.
 				h.sql("stock", "SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
 			}
 			outside := map[string]string{"pg_wal": s.root + "/new-wal", "pg_tblspc/" + h.run("ls", "data/pg_tblspc"): s.root + "/new-space"}
