@@ -164,13 +164,16 @@ test-versions: build ## run the failover tests on each PostgreSQL version on thi
 	$(MAKE) $(if $(QUICK),-j2,-j1) $(VERSIONS:%=%/agent-tests)
 	@for dir in $(VERSIONS); do \
 		$$dir/postgres --version && PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -run TestThreeHosts ./test/failover && \
-			PGPROXY_POSTGRES=$$dir $(GOTEST) -run TestTransactionTimeout ./test/routing || exit 1; \
+			PGPROXY_POSTGRES=$$dir $(GOTEST) -run 'TestTransactionTimeout|TestPostgres19' ./test/routing || exit 1; \
 	done
 
 %/agent-tests:
 	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) -skip ^TestRebuildCommand ./failover/agent ./failover/agent/internal/orphans ./failover/agent/internal/synchronous
 
-# The oldest and newest supported PostgreSQL versions. make test uses the installed one.
+%/transparency-tests:
+	PGPROXY_POSTGRES=$* $(MEMORY) $(SHORT) ./test/transparency
+
+# The oldest and the newest released PostgreSQL. make test uses the installed one, and the part "more-versions" the rest.
 OTHERS = 13 18
 OTHER_VERSIONS = $(OTHERS:%=$(CURDIR)/bin/postgresql-%/bin)
 other-versions:

@@ -2,7 +2,7 @@ package lb
 
 import "fmt"
 
-// This file has the queries that fill a Snapshot. They work on PostgreSQL 13 to 18 for any role, because they
+// This file has the queries that fill a Snapshot. They work on PostgreSQL 13 to 19 for any role, because they
 // read only catalogs that PUBLIC may read. They must run with search_path = pg_catalog, so that no
 // user-defined object can shadow a system object.
 //

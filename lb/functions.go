@@ -2,7 +2,7 @@ package lb
 
 // This file describes the built-in functions, which have no source code to analyze.
 
-// sessionNeutralFunctions lists the volatile built-in functions (pg_proc.provolatile, PostgreSQL 13 to 18)
+// sessionNeutralFunctions lists the volatile built-in functions (pg_proc.provolatile, PostgreSQL 13 to 19)
 // that leave the session unchanged, apart from effects that are tracked separately.
 var sessionNeutralFunctions = set(`
 	random random_normal gen_random_uuid uuidv4 uuidv7 clock_timestamp timeofday

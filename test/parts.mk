@@ -74,7 +74,11 @@ part-upgrades: build deps-failover
 	$(MAKE) chaos CHAOS='-for 3m -seed 1 -clocks=false -upgrade'
 
 part-versions: deps-test deps-failover other-versions
-	$(MAKE) test-versions VERSIONS='$(OTHER_VERSIONS)'
+	$(MAKE) test-versions $(OTHER_VERSIONS:%=%/transparency-tests) VERSIONS='$(OTHER_VERSIONS)'
+
+part-more-versions: build major-deps
+	$(MAKE) part-versions QUICK=-short OTHERS='14 16 17 19'
+	$(GOTEST) ./test/packages -run '^TestMajorNewest'
 
 part-clients: build deps-clients deps-failover
 	$(GOTEST) -timeout 40m ./test/clients
@@ -101,7 +105,7 @@ part-procedures: build packages-deps pacemaker-deps patroni-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMonth|^TestFrom'
 
 part-major: build major-deps
-	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajor' -skip '^TestMajorInterrupted|^TestMajorLayouts|^TestMajorByHand'
+	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajor' -skip '^TestMajorNewest|^TestMajorInterrupted|^TestMajorLayouts|^TestMajorByHand'
 
 part-major-layouts: build major-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajorLayouts|^TestMajorByHand'

@@ -119,7 +119,7 @@ func (c *setupSQLCommand) Run() error {
 	return nil
 }
 
-// setupSQL returns the SQL that sets up the monitor role. It is idempotent and works on PostgreSQL 13 to 18.
+// setupSQL returns the SQL that sets up the monitor role. It is idempotent and works on PostgreSQL 13 to 19.
 func setupSQL(role string) string {
 	return `-- Creates pgproxy's monitor role and its privileges, the function that looks up password
 -- verifiers, and the event trigger that reports schema changes.
@@ -259,7 +259,7 @@ DO %s;
 }
 
 // replicationSQL returns the SQL that sets up the role with which standbys and agents connect to other
-// servers. It is idempotent and works on PostgreSQL 13 to 18. It needs a superuser.
+// servers. It is idempotent and works on PostgreSQL 13 to 19. It needs a superuser.
 func replicationSQL(role string) string {
 	do := fmt.Sprintf(`
 BEGIN

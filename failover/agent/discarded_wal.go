@@ -66,7 +66,7 @@ func (a *Agent) readLoss(ctx context.Context, timeline uint32, left cluster.LSN)
 	return cluster.Loss{}, fmt.Errorf("run pg_waldump: %w", err)
 }
 
-// parseLoss parses the output of pg_waldump --stats=record from PostgreSQL 13 to 18. Each record type has a
+// parseLoss parses the output of pg_waldump --stats=record from PostgreSQL 13 to 19. Each record type has a
 // line with its name and count. The last number on the "Total" line is the combined size.
 func parseLoss(text string) (loss cluster.Loss, ok bool) {
 	for line := range strings.Lines(text) {

@@ -9,7 +9,7 @@ const ddlNewSettings = "settings"
 
 // TriggerSQL creates the event triggers that notify pgproxy of each schema change in a database. A
 // superuser must run it in that database, in a transaction whose search_path is pg_catalog. It is idempotent
-// and works on PostgreSQL 13 to 18.
+// and works on PostgreSQL 13 to 19.
 //
 //  1. The triggers ignore temporary objects, commands that did nothing (IF NOT EXISTS), and commands that
 //     change no definition.

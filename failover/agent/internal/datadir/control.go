@@ -29,7 +29,7 @@ type Control struct {
 	Limits Limits
 }
 
-// ParseControl parses the untranslated output of pg_controldata from PostgreSQL 13 to 18.
+// ParseControl parses the untranslated output of pg_controldata from PostgreSQL 13 to 19.
 func ParseControl(text string) (Control, error) {
 	var c Control
 	fields := make(map[string]string)
