@@ -117,14 +117,15 @@ func derive(probes []lastProbe, ref primaryReference, wal *primaryWAL) map[strin
 }
 
 // receiversWithoutSlot describes the WAL receivers that use no replication slot and are not configured
-// backends. Base backups are left out, because they are temporary.
+// backends. Base backups are left out, because they are temporary. A backend's own connection also has no slot while
+// it starts or ends, and that can overlap with its next or previous connection.
 func receiversWithoutSlot(replicas []replica, probes []lastProbe) []string {
 	var all []string
 	for j := range replicas {
 		r := &replicas[j]
-		outside := r.slot == "" && r.state != "backup" && r.appName != "pg_basebackup" && r.addr.IsValid()
+		outside := r.slot == "" && r.state != "backup" && r.state != "startup" && r.appName != "pg_basebackup" && r.addr.IsValid()
 		for i := range probes {
-			outside = outside && replicaOf(probes, i, replicas) != r
+			outside = outside && replicaOf(probes, i, replicas) != r && !cluster.IsUniqueName(r.appName, probes[i].obs.Backend)
 		}
 		if outside {
 			all = append(all, r.appName+" at "+r.addr.String())
