@@ -191,3 +191,20 @@ func TestRestartStaysAtTheSite(t *testing.T) {
 		}
 	}
 }
+
+// TestRestartOrderAfterUpdate lowers a limit on updated servers. The standbys may be unable to reconnect, so they must
+// also restart before the primary, and the one that does not stream comes first.
+func TestRestartOrderAfterUpdate(t *testing.T) {
+	server := func(name string) *restartServer {
+		check := cluster.RestartCheck{Overrides: true, Limits: []cluster.Limit{{Running: 2, Configured: 1}}}
+		return &restartServer{RestartCheck: check, name: name, due: true, outdated: true, stranded: name == "h3"}
+	}
+	steps, err := orderRestart(server("h1"), []*restartServer{server("h2"), server("h3")})
+	var got []string
+	for _, step := range steps {
+		got = append(got, step.Node)
+	}
+	if want := []string{"h3", "h2", "h1", "h3", "h2"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("orderRestart = %v, %v; want %v", got, err, want)
+	}
+}

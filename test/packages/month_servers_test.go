@@ -45,8 +45,7 @@ func (s *site) minorUpgrade() {
 		m.follow("", offerUpdate)
 		m.follow("y\n", p.step(1))
 		m.awaitOutput("dpkg-query -W postgresql-15", `\+next$`)
-		// The link ends in "(deleted)" if the server still runs the old binary.
-		m.awaitOutput("readlink /proc/$("+postmaster+")/exe", "/postgres$")
+		m.wait("the server is restarted", "", runsNewProgram)
 		m.wait("the status is clean", "", p.step(2))
 	})
 }

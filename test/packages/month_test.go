@@ -65,14 +65,18 @@ func TestMonthAfterInit(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
 	s := bootSite(t)
+	s.initAndJoin()
+	s.followTasks()
+}
+
+func (s *site) initAndJoin() {
 	h1 := s.hosts["h1"]
 	h1.server()
 	h1.put(s.deb)
 	h1.run("apt-get install -y " + downloaded + " && pgproxy init --vip 10.77.0.100/24 --yes")
 	for _, name := range []string{"h2", "h3"} {
-		s.joinByManual(readProcedure(t, "administration.md", "Add a host"), 1, s.hosts[name])
+		s.joinByManual(readProcedure(s.t, "administration.md", "Add a host"), 1, s.hosts[name])
 	}
-	s.followTasks()
 }
 
 func bootSite(t *testing.T) *site {

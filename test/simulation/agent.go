@@ -32,6 +32,8 @@ type agent struct {
 	down          time.Time
 	idle          time.Time
 	inspectionDue bool
+	update        *cluster.Update
+	restart       cluster.RestartResult
 
 	frozen    time.Time      // since when every inspection has found the server frozen
 	tested    real.TestWrite // the last test write for the synchronous configuration
@@ -63,6 +65,7 @@ func newAgent(m *member, v *server) *agent {
 }
 
 func (a *agent) start() {
+	a.restart = cluster.RestartResult{}
 	a.tried, a.task, a.cold = map[real.Action]real.Attempt{}, nil, true
 	a.down, a.idle, a.inspectionDue = time.Time{}, time.Time{}, false
 	a.frozen, a.asked, a.answered = time.Time{}, time.Time{}, time.Time{}
@@ -96,7 +99,7 @@ func (a *agent) inspectSoon() {
 func (a *agent) inspect() {
 	now := a.m.clock()
 	before := a.seen
-	a.seen = a.see()
+	a.seen, a.update = a.see(), a.v.update()
 	switch a.seen.State {
 	case cluster.ServerPrimary, cluster.ServerStandby:
 		a.cold, a.halted, a.down = false, false, time.Time{}
@@ -134,7 +137,7 @@ func (a *agent) view() real.View {
 	return real.View{
 		Disk: real.DiskView{Shared: a.m.keeper != nil, Usable: a.m.keeper != nil && a.m.keeper.usable()},
 		Now:  a.m.clock(), Backend: a.v.name, State: a.m.sim.mutant.seen(a.m.state, a.v.name, a.seen.Timeline), Server: a.seen, Files: files, Tried: a.tried,
-		Stopped: stopped, DownSince: a.down, NotStreamingSince: a.idle, QuorumUntil: later(a.m.holder.End(), a.m.since),
+		Restart: a.restart, Stopped: stopped, DownSince: a.down, NotStreamingSince: a.idle, QuorumUntil: later(a.m.holder.End(), a.m.since),
 		Managed: a.m.sim.mutant != neverFenced, FenceAfter: a.m.sim.timers.FenceAfter(), RestartWait: restartWait, LostWAL: a.compare().Ahead != "",
 	}
 }
@@ -177,7 +180,7 @@ func (a *agent) see() real.Server {
 func (a *agent) report() *cluster.Local {
 	l := real.Report(a.view())
 	l.Postmaster, l.Processes = a.processes()
-	l.Comparison, l.Logical = a.compare(), a.slots
+	l.Comparison, l.Logical, l.Update = a.compare(), a.slots, a.update
 	if a.m.keeper != nil {
 		l.Disk = a.m.keeper.local()
 	}
@@ -305,6 +308,9 @@ func (a *agent) end(t *task, err string, final bool) {
 		return
 	}
 	a.drop(t)
+	if t.step.Restart != 0 {
+		a.restart = cluster.RestartResult{Request: t.step.Restart, Failed: err}
+	}
 	if err == "" && t.step.Action != real.ActionCheckpoint {
 		delete(a.tried, t.step.Action)
 	} else {

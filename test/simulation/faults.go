@@ -34,6 +34,9 @@ func (s *sim) planFaults() {
 	if s.shape.upgrades {
 		s.planUpgrades()
 	}
+	if s.shape.updates {
+		s.planUpdates()
+	}
 	if s.shape.meddling {
 		for range 1 + s.rng.IntN(2) {
 			s.after(s.between(3*time.Second, s.healed), s.meddle)

@@ -163,6 +163,9 @@ func (s *sim) heldRecently(is func(*cluster.State) bool) bool {
 // assertChange checks the rules for a command that was just committed.
 func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	s.truth.count[c.Kind.String()]++
+	if o := prev.Operation; o != nil && o.InPlace() && c.Kind == cluster.KindAdoptPrimary {
+		s.truth.count[map[bool]string{true: "disk: "}[s.disks != nil]+"restarted in place"]++
+	}
 	if o := prev.Operation; o != nil && o.Phase == cluster.PhaseConvert && c.Kind == cluster.KindAdvance {
 		s.truth.count["rollback by "+c.Phase.String()]++
 	}
@@ -403,6 +406,9 @@ func (s *sim) unhealthyReason() string {
 		if a == nil && m.agent != nil || has != (a != nil && a.Holder == m.name) {
 			return m.name + " has the address, or lacks it"
 		}
+	}
+	if why := s.outdatedReason(); why != "" {
+		return why
 	}
 	if s.disks != nil {
 		return s.disks.unhealthyReason()

@@ -51,6 +51,7 @@ type server struct {
 	frozenAt time.Duration
 	delay    time.Duration // delay of responses to probes while the server is overloaded
 	standby  bool
+	outdated bool          // the program has been replaced since the start
 	run      int           // number of times that the server has started
 	since    time.Duration // when the server last started or was thawed
 	pending  []func()
@@ -240,7 +241,7 @@ func (v *server) start(ready func(ok bool)) {
 	if v.torn {
 		v.sim.fail("S9: %s is started, and its rewind has not come to its end", v.name)
 	}
-	v.up, v.starting, v.stopping, v.frozen = true, true, false, false
+	v.up, v.starting, v.stopping, v.frozen, v.outdated = true, true, false, false, false
 	v.run++
 	v.since = v.sim.now
 	v.standby = v.signal

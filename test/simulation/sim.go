@@ -62,6 +62,7 @@ type shape struct {
 	excludes bool          // the last server has failover_priority 0
 	restores bool          // the only fault is a restored disk
 	upgrades bool          // an operator requests a major upgrade
+	updates  bool          // each host installs a minor update
 	sites    []string      // the site of each host, or nil
 	siteLoss siteLoss      // the only fault of a run with sites, or noSiteLoss
 }
@@ -74,6 +75,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	restores, seed := seed&restoreSeeds != 0, seed&^restoreSeeds
 	consumes, seed := seed&consumerSeeds != 0, seed&^consumerSeeds
 	upgrades, seed := seed&upgradeSeeds != 0, seed&^upgradeSeeds
+	updates, seed := seed&updateSeeds != 0, seed&^updateSeeds
 	sites, seed := seed&siteSeeds != 0, seed&^siteSeeds
 	drawn, seed := seed&timerSeeds != 0, seed&^timerSeeds
 	s := &sim{seed: seed, mutant: m, rng: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), out: out}
@@ -84,7 +86,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	s.trace("timers: %+v", s.keys)
 	s.shape = s.drawShape()
 	s.shape.rule = s.drawRule()
-	s.shape.excludes, s.shape.restores = excludes, restores
+	s.shape.excludes, s.shape.restores, s.shape.updates = excludes, restores, updates
 	if s.shape.upgrades = upgrades; upgrades { // pgproxy upgrade refuses an operator's synchronous_standby_names
 		s.shape.sync, s.shape.meddling, s.shape.faults = "", false, s.shape.faults/3
 	}

@@ -82,6 +82,11 @@ func TestSchedules(t *testing.T) {
 			more = append(more, timerSeeds+kind+uint64(n)+*first)
 		}
 	}
+	for n := range count / 32 {
+		for _, kind := range []uint64{0, guaranteedSeeds, diskSeeds} {
+			more = append(more, updateSeeds+kind+uint64(n)+*first)
+		}
+	}
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
 			for failed.Load() < int64(*most) {
@@ -119,7 +124,7 @@ func TestSchedules(t *testing.T) {
 		"agent: rewind", "agent: rebuild", "agent: fence", "agent: kill", "agent: stop cleanly", "agent: restart as primary",
 		"members wiped", "leaders", "burdened", "trouble", "catch up", "restored", "slot lost", "slot survived",
 		"site off", "site isolated", "site unprotected", "catch up at the site", "stayed at the site", "left the site", "survived a site",
-		"upgraded", "downgrade", "rollback by restart", "rollback by promote",
+		"upgraded", "downgrade", "rollback by restart", "rollback by promote", "restart standby", "restarted in place", "disk: restarted in place",
 		"disk: given", "disk: go alone", "disk: rejoin", "disk: cut", "disk: abandon", "disk: unfence-peer", "split brains",
 	} {
 		if happened[what] == 0 {
