@@ -168,7 +168,7 @@ test-versions: build ## run the failover tests on each PostgreSQL version on thi
 	done
 
 %/agent-tests:
-	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) -skip ^TestRebuildCommand ./failover/agent ./failover/agent/internal/orphans ./failover/agent/internal/synchronous
+	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) -skip ^TestRebuildCommand ./failover/agent ./failover/agent/internal/orphans ./failover/agent/internal/stream ./failover/agent/internal/synchronous
 
 %/transparency-tests:
 	PGPROXY_POSTGRES=$* $(MEMORY) $(SHORT) ./test/transparency

@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/logical"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/orphans"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/stream"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/timelines"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
@@ -63,6 +64,7 @@ type Agent struct {
 	logical     *logical.Keeper
 	synchronous *synchronous.Keeper
 	timelines   *timelines.Keeper
+	stream      *stream.Keeper
 	orphans     orphans.Keeper
 	update      *update.Keeper
 	work        *workWatch
@@ -301,6 +303,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.background.Go(func() { a.work.run(ctx) })
 	a.background.Go(func() { a.update.Run(ctx) })
 	if a.deps.Managed {
+		a.background.Go(func() { a.stream.Run(ctx) })
 		a.background.Go(func() { a.orphans.Run(ctx, a.server.Conn, a.log) })
 		a.timelines.Load()
 		a.background.Go(func() { a.timelines.Run(ctx) })

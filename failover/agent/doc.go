@@ -40,6 +40,7 @@
 //	archive, logical, settings, synchronous   the keepers; each declares what it needs (keepers.go)
 //	timelines                                 the keeper that knows the foreign timelines in the archive
 //	orphans                                   the keeper that ends the sessions of dead members
+//	stream                                    the keeper that reconnects a standby after a broken link
 //	update                                    the keeper that notices a minor update
 //	local                                     the server's paths, connections and programs; start and stop
 //	autoconf                                  the only writer of postgresql.auto.conf
@@ -60,6 +61,7 @@
 //	logical         logical slots, 3 settings  ticks, State                ctx ends
 //	orphans         the members' claims        ticks                       ctx ends
 //	update          the check of a new program ticks                       ctx ends
+//	stream          the times of a broken link ticks                       ctx ends
 //	upgradeKeeper   the work after an upgrade  ticks                       ctx ends
 //	rehearsal       a copy of the schema       Rehearse, one at a time     it is done, or ctx ends
 //	extensions      the databases' extensions  ticks                       ctx ends

@@ -7,6 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/logical"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/stream"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/timelines"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
@@ -50,6 +51,10 @@ func (a *Agent) addKeepers() {
 		State: d.State, Changed: d.Changed, Nudge: d.Nudge, Observations: d.Observations,
 		Enabled: func() bool { return d.Bounds().Synchronous },
 		Local:   inspected, Agents: a.agentReports, Confirm: a.confirmSetting, ConnectTo: connectTo,
+	})
+	a.stream = stream.New(stream.Deps{
+		Conn: s.Conn, DataDir: s.DataDir, Log: a.log, State: d.State, Observations: d.Observations, ConnectTo: connectTo,
+		IdleStandby: func() bool { return a.serverIdle() && inspected().Server == cluster.ServerStandby },
 	})
 	a.logical = logical.New(logical.Deps{
 		Backend: d.Backend, Managed: d.Managed, Timeout: a.cfg.Timeout,

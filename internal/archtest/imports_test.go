@@ -95,6 +95,7 @@ var imports = map[string]struct {
 	"failover/agent/internal/archive":     {belowKeepers, keepersApart},
 	"failover/agent/internal/logical":     {belowKeepers, keepersApart},
 	"failover/agent/internal/timelines":   {belowKeepers, keepersApart},
+	"failover/agent/internal/stream":      {belowKeepers, keepersApart},
 	"failover/agent/internal/orphans":     {belowKeepers, keepersApart},
 	"failover/agent/internal/settings":    {belowKeepers, keepersApart},
 	"failover/agent/internal/synchronous": {belowKeepers, keepersApart},
