@@ -40,7 +40,7 @@ listen:
   read_only: ""
   # What read-only sessions do while no standby is within `balance.max_lag`.
   # - `primary`: They run on the primary, where pgproxy rejects every statement that it cannot
-  #   prove to be read-only.
+  #   prove to be read-only. A site that cannot reach the primary uses its lagging standbys.
   # - `none`: They wait up to `hold.timeout` for a standby.
   read_only_fallback: primary
   # The directory of a Unix socket for clients. The socket is named `.s.PGSQL.PORT`, with the port

@@ -31,6 +31,7 @@ func assignAddresses(p *pass) {
 		next := p.fittest(a.Address)
 		gone := holder != "" && !p.available(holder)
 		switch {
+		case !gone && p.leavingSameCut(holder, next):
 		case next != "" && next != holder:
 			p.propose(cluster.Command{Kind: cluster.KindHold, Address: a.Address, Member: next, Reason: why})
 		case next == "" && gone && p.state.Epoch > 0 && !slices.Contains(p.in.Voters, holder):
@@ -160,8 +161,8 @@ func (p *pass) cutFromPrimary(member string, wait time.Duration) bool {
 }
 
 // fittest returns the member that should get a virtual IP, or "" if none is fit. It prefers members that
-// reach the primary. Among those it prefers the successors of a stopping holder, then the leader, which is
-// known to be running, and then the first by name.
+// reach the primary. Among those it prefers the primary's site, then the successors of a stopping holder, then the leader,
+// which is known to be running, and then the first by name.
 func (p *pass) fittest(address string) string {
 	fit := slices.DeleteFunc(slices.Clone(p.in.Voters), func(m string) bool {
 		_, reported := p.in.Reports[m]
@@ -170,7 +171,7 @@ func (p *pass) fittest(address string) string {
 	if reach := slices.DeleteFunc(slices.Clone(fit), p.missesPrimary); len(reach) > 0 {
 		fit = reach
 	}
-	fit = p.successors(address, fit)
+	fit = p.successors(address, p.nearPrimary(fit))
 	if slices.Contains(fit, p.in.Self) {
 		return p.in.Self
 	}

@@ -68,6 +68,22 @@ func (p *pass) addressesOfSites() (all []string) {
 	return all
 }
 
+// nearPrimary returns those of the members that are at the primary's site, or all of them if none is (L5).
+func (p *pass) nearPrimary(members []string) []string {
+	near := slices.DeleteFunc(slices.Clone(members), func(m string) bool { return p.state.MemberSite(m) != p.state.PrimarySite() })
+	if len(near) == 0 {
+		return members
+	}
+	return near
+}
+
+// leavingSameCut reports whether next may merely have noticed the end of a cut before the holder of a virtual IP (L6).
+// A move would needlessly end the read-only sessions.
+func (p *pass) leavingSameCut(holder, next string) bool {
+	r := p.in.Reports[holder]
+	return r.TurnedAway && !r.Leaving && p.in.Reports[next].TurnedAway
+}
+
 // remoteFirst returns those of the available standbys that may confirm the commits of primary if
 // failover.synchronous_site is other (L1, L2). Standbys at the primary's own site only fill the places that remain, so
 // that they cannot confirm a commit without a remote one.

@@ -120,6 +120,8 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 		r.Witness = true
 	case "site":
 		r.Site = w[1]
+	case "turns-away", "turned-away":
+		r.TurnsAway, r.TurnedAway = w[0] == "turns-away", true
 	case "leaving":
 		r.Leaving = true
 	case "no-readers":

@@ -158,6 +158,9 @@ func (s *Server) admitAuthenticated(ctx context.Context, a *admission.Client) (s
 		c.makeReadOnly()
 		c.byReadOnlyPort = a.ReadOnly
 	}
+	if s.turnsAway(c) {
+		return nil, errSiteCutLogin
+	}
 	if err := s.admit(c); err != nil {
 		return nil, err
 	}

@@ -25,6 +25,7 @@ import (
 func (c *Config) clusterSettings(monitorPassword string, old *upstream.Settings) (s *upstream.Settings, err error) {
 	s = &upstream.Settings{
 		Member: c.Member, BackendTLS: c.BackendTLS, AuthCache: c.Auth.Cache, Pools: c.pools(), Balance: c.Balance, KeepListening: c.Listen.OnFailover == ListenKeep,
+		NoFallback: c.Listen.ReadOnlyFallback == FallbackNone,
 	}
 	if s.HBA, s.IdentMap, err = loadHBA(c); err != nil {
 		return nil, err

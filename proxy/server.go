@@ -46,6 +46,7 @@ type Server struct {
 	closedGate  closedGate
 	loginPeriod atomic.Pointer[loginPeriod] // nil until RestartLogins is called
 	uninformed  atomic.Bool                 // see AwaitCluster
+	turningAway atomic.Bool                 // see TurnAway
 	mu          struct {
 		sync.Mutex                // serializes changes of routes and attached
 		running    sync.WaitGroup // tracks the calls of Upstream.Run
@@ -56,7 +57,7 @@ type Server struct {
 
 	lastID    atomic.Uint64 // ID of the most recent session
 	addrDrain atomic.Pointer[addrDrain]
-	// waitingLogins maps each *client in whileRouted to a func() that checks its route.
+	// waitingLogins maps each *client in whileRouted to a func() that checks whether it may keep waiting.
 	waitingLogins sync.Map
 
 	// handle, if not nil, runs instead of a session for each authenticated client. The client is closed when

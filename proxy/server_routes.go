@@ -119,21 +119,23 @@ func (s *Server) awaitMoved(ctx context.Context, l route.Login) error {
 // whileRouted runs wait, which blocks until the authenticated client c can be served. If a reload changes the
 // client's destination meanwhile, whileRouted cancels wait and returns errRulesChanged, even if wait has succeeded.
 // The client cannot follow its route, because its password, HBA rule and privileges were checked for the old
-// destination. The wait also ends if the client leaves.
+// destination. The wait also ends if the client leaves or is turned away.
 func (s *Server) whileRouted(ctx context.Context, c *client, wait func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	checkRoute := func() {
 		if _, same := s.routes.Load().follow(c.route.Load(), c.requested); !same {
 			cancel(errRulesChanged)
+		} else if s.turnsAway(c) {
+			cancel(errSiteCutLogin)
 		}
 	}
 	s.waitingLogins.Store(c, checkRoute)
 	defer s.waitingLogins.Delete(c)
 	checkRoute() // a reload misses a login that is not registered yet
 	err := departure.WatchLogin(ctx, c, wait)
-	if errors.Is(context.Cause(ctx), errRulesChanged) {
-		return errRulesChanged
+	if cause := context.Cause(ctx); errors.Is(cause, errRulesChanged) || errors.Is(cause, errSiteCutLogin) {
+		return cause
 	}
 	return err
 }

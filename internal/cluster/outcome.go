@@ -99,7 +99,7 @@ type Reports map[string]Reported
 func (r Reported) Stale(now time.Time) bool { return now.Sub(r.At) >= timing.StaleReport }
 
 // CannotServe returns the reason why a member cannot serve clients, or "" if none is known. The reason is the
-// member's own Report.Fault or Report.Closed, a lasting rejection of its monitor role, or a lasting failure of its write
+// member's own Report.Fault, Closed or TurnsAway, a lasting rejection of its monitor role, or a lasting failure of its write
 // probes or its requests to Patroni while another member can write. A Silent failure must also have lasted for patience.
 func (all Reports) CannotServe(member string, now time.Time, patience time.Duration) string {
 	r, ok := all[member]
@@ -111,6 +111,9 @@ func (all Reports) CannotServe(member string, now time.Time, patience time.Durat
 	}
 	if r.Closed {
 		return ClosedText
+	}
+	if r.TurnsAway {
+		return "it does not reach the primary, and refuses writing clients so that they use another site"
 	}
 	if all.aloneWithoutPatroni(member, now) {
 		return "it cannot confirm Patroni's leader, while other members can"

@@ -36,6 +36,10 @@ type Report struct {
 	// member admits no client, because it cannot apply the current one. Unlike Fault, that does not affect its server.
 	Shared uint64 `json:"shared,omitempty"`
 	Closed bool   `json:"closed,omitempty"`
+	// TurnsAway is true while the member sends its clients to another site, because it is cut off from the primary.
+	// TurnedAway stays true for some seconds longer.
+	TurnsAway  bool `json:"turns_away,omitempty"`
+	TurnedAway bool `json:"turned_away,omitempty"`
 
 	Probes []ProbeResult `json:"sights,omitempty"` // latest probe result for each backend
 	Local  *Local        `json:"local,omitempty"`  // report of the member's agent; nil if it has none

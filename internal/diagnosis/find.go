@@ -69,7 +69,7 @@ type Finding struct {
 var rules = []func(*Snapshot) []Finding{
 	recorded, commitsWouldWait, reportsMissing, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, foreignTimeline, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
-	siteUnprotected, siteMajority, siteMissing, sitesTooSmall,
+	siteUnprotected, siteMajority, siteMissing, sitesTooSmall, siteSpelling, addressFar,
 	primary, crashRecovery, stalledWork, slowReplay, servers, outdatedServers, members, frequentSilences, refusedClients,
 }
 

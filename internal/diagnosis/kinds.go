@@ -167,6 +167,12 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "30m", Summary: "$member has no site"},
 	},
 	{
+		Name: "site_spelling", Public: unchanged,
+		Text:    "the sites %s differ only in case, but count as two; correct the key site, and reload",
+		Meaning: "The names of two sites differ only in case, so a neighbor may count as a remote standby.",
+		Remedy:  "Spell `site` the same way on all hosts of a site, and reload.",
+	},
+	{
 		Name:    "sites_too_small",
 		Text:    "a cluster with sites needs at least three members; add a host or a witness",
 		Meaning: "A cluster with sites has only two members.",
@@ -447,6 +453,12 @@ var Kinds = []Kind{
 		Meaning: "A server is missing a prerequisite for a failover, such as a line in `pg_hba.conf` or a free replication slot.",
 		Remedy:  "Add what the message names.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "$backend is missing a prerequisite for failover"},
+	},
+	{
+		Name: "address_far", Severity: Note, Public: unchanged,
+		Text:    "a shared virtual IP is outside the primary's site, which slows its clients; run pgproxy vip move %s",
+		Meaning: "A virtual IP that [sites share](sites.md#what-stays-at-a-site) is not at the primary's site.",
+		Remedy:  "Run `pgproxy vip move` when its sessions may be disconnected.",
 	},
 	{
 		Name: "durability", Severity: Note,

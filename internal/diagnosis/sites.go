@@ -224,3 +224,30 @@ func sitesTooSmall(s *Snapshot) []Finding {
 	}
 	return []Finding{found(Finding{Kind: "sites_too_small"}, "")}
 }
+
+// siteSpelling finds two sites whose names differ only in case.
+func siteSpelling(s *Snapshot) []Finding {
+	seen := make(map[string]string)
+	for _, name := range s.State.SiteNames() {
+		if other, ok := seen[strings.ToLower(name)]; ok {
+			return []Finding{found(Finding{Kind: "site_spelling"}, other+" and "+name)}
+		}
+		seen[strings.ToLower(name)] = name
+	}
+	return nil
+}
+
+// addressFar finds the virtual IPs for writes that are outside the primary's site, although a member there lists them.
+func addressFar(s *Snapshot) (all []Finding) {
+	home, members := s.State.PrimarySite(), s.reporting()
+	for _, a := range s.State.Addresses {
+		near := slices.IndexFunc(members, func(m string) bool {
+			l := s.Reports[m].Link(a.Address)
+			return s.State.MemberSite(m) == home && l != nil && l.Reads == nil && !l.Replication
+		})
+		if home != "" && near >= 0 && a.Holder != "" && s.State.MemberSite(a.Holder) != home {
+			all = append(all, found(Finding{Kind: "address_far", Member: a.Holder}, a.Address+" "+members[near]))
+		}
+	}
+	return all
+}

@@ -139,3 +139,19 @@ func TestAddressWithoutHolder(t *testing.T) {
 		}
 	}
 }
+
+// TestAddressFar checks that only an address for writes that the primary's site also lists is noted.
+func TestAddressFar(t *testing.T) {
+	for _, tt := range []struct {
+		holder, lists string
+		reads         *cluster.Reads
+		want          int
+	}{{"h3", "h2", nil, 1}, {"h3", "h4", nil, 0}, {"h1", "h2", nil, 0}, {"h3", "h2", &cluster.Reads{}, 0}} {
+		s := twoSites("east")
+		s.State.Addresses = []cluster.Address{{Address: "A", Holder: tt.holder}}
+		s.Reports[tt.lists] = cluster.Reported{At: s.Now, Report: cluster.Report{Links: []cluster.Link{{Address: "A", Reads: tt.reads}}}}
+		if got := addressFar(s); len(got) != tt.want {
+			t.Errorf("%+v: got the findings %+v, want %d", tt, got, tt.want)
+		}
+	}
+}

@@ -6,7 +6,8 @@
 // suspicion, because a client can raise any SQLSTATE. Without a suspicion there is no probe, so a healthy
 // idle cluster writes no WAL.
 //
-// The package takes no action. The leader compares the Outcomes of all members (see package failover).
+// The package takes no action, except through the functions of a Cut. The leader compares the Outcomes of all members (see
+// package failover).
 //
 // Goroutines:
 //
@@ -14,4 +15,5 @@
 //	Watcher.Run  the observation  a ticker, the probe  ctx is done
 //	probe        one connection   Run, one at a time   the commit ends, or Run abandons it
 //	Reach.Run    its observation  a ticker             ctx is done
+//	Cut.Run      its observation  a timer              ctx is done
 package outcome

@@ -114,7 +114,7 @@ func Reports(reports cluster.Reports) cluster.Reports {
 		all[member] = cluster.Reported{At: r.At, Report: cluster.Report{
 			Member: r.Member, Witness: r.Witness, Site: r.Site, Version: r.Version, Differs: Differs(r.Differs), Fault: Text(r.Fault), LoopStall: r.LoopStall,
 			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: mapSlice(r.Links, link), Unreached: mapSlice(r.Unreached, unreached),
-			Patroni: patroni(r.Patroni), TwoHostsFault: Text(r.TwoHostsFault), Keys: r.Keys, Closed: r.Closed,
+			Patroni: patroni(r.Patroni), TwoHostsFault: Text(r.TwoHostsFault), Keys: r.Keys, Closed: r.Closed, TurnsAway: r.TurnsAway,
 			Up: r.Up, MemberLinks: mapSlice(r.MemberLinks, memberLink), Interfaces: mapSlice(r.Interfaces, interfaceFault),
 		}}
 	}
@@ -160,7 +160,7 @@ func local(l *cluster.Local) *cluster.Local {
 var hideAgentError = always("its agent reports an error " + Hidden).apply
 
 func link(l cluster.Link) cluster.Link {
-	return cluster.Link{Address: l.Address, Missing: l.Missing, Foreign: rule(nil).apply(l.Foreign)}
+	return cluster.Link{Address: l.Address, Reads: l.Reads, Replication: l.Replication, Missing: l.Missing, Foreign: rule(nil).apply(l.Foreign)}
 }
 
 func memberLink(l cluster.MemberLink) cluster.MemberLink {

@@ -43,6 +43,9 @@ func (Timers) Aftermath(silence time.Duration) time.Duration { return silence + 
 // NoMajority returns how long a member must have been without a lease before it says that it has no majority.
 func (t Timers) NoMajority() time.Duration { return max(CutOffAfter, t.GiveUp()-t.Lease()) }
 
+// SiteCut returns how long a member must fail to reach a primary at another site before it turns its clients away.
+func (t Timers) SiteCut() time.Duration { return t.set.Tolerance + ReturnMargin + OutageAfter }
+
 // DiskStall returns how long a write to the Raft log may hang before its member counts as broken. A disk_wait of 0
 // concerns only the primary.
 func (t Timers) DiskStall() time.Duration {

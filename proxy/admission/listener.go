@@ -19,6 +19,7 @@ const defaultPort = 9999
 type listener struct {
 	net.Listener
 	readOnly bool      // true if this listener's sessions are read-only
+	closed   bool      // true between CloseWritePort and ReopenWritePort
 	acceptor *Acceptor // nil until clients are accepted
 }
 

@@ -205,7 +205,7 @@ func (a *accountQueries) run(ctx context.Context) {
 func (a *accountQueries) resolve(ctx context.Context, q *accountQuery) {
 	q.found = make([]*auth.Access, len(q.names))
 	state := a.monitor.connector.deps.State()
-	servers, limit := usable(state), a.monitor.connector.Patience
+	servers, limit := a.monitor.connector.toAsk(state), a.monitor.connector.Patience
 	// A timeout aborts the monitor's own login, so a server that needs longer than Patience for that would never be
 	// asked. The only server therefore gets more time; callers with a cached result do not wait that long.
 	if len(servers) == 1 {

@@ -40,7 +40,7 @@ func (c *Connector) Catalog(ctx context.Context, database string) (cat *lb.Catal
 	k, _ := found.(*cachedCatalog)
 	state := c.deps.State()
 	err = c.noServer(state)
-	servers := usable(state)
+	servers := c.toAsk(state)
 	if len(servers) > 1 && servers[0].Status == cluster.StatusDown {
 		// Try this primary last. Its host may be silent, and reads cannot use the standbys without the catalog.
 		servers = append(servers[1:], servers[0])

@@ -35,6 +35,8 @@ type Deps struct {
 	State func() *cluster.State
 	// Observations returns this member's latest health check result for each backend. It may be nil.
 	Observations func() map[string]cluster.Observation
+	// BeyondCut reports whether this member's site is cut off from the primary and from b. It may be nil.
+	BeyondCut func(b cluster.Backend) bool
 	// Term returns the term for a connection to the primary. It returns nil and no error if b is a standby.
 	Term func(b cluster.Backend) (Term, error)
 	// PasswordRefused is called when a server rejects the credentials with which a client authenticated to

@@ -76,7 +76,7 @@ const defaultsSQL = `SELECT n, CASE WHEN s.source OPERATOR(pg_catalog.~) 'global
 func (m *monitor) settingDefaults(ctx context.Context, names []string) (auth.SettingDefaults, error) {
 	state := m.connector.deps.State()
 	err := m.connector.noServer(state)
-	for _, b := range usable(state) {
+	for _, b := range m.connector.toAsk(state) {
 		var d auth.SettingDefaults
 		if d, err = m.settingDefaultsOf(ctx, b, names); err == nil {
 			return d, nil

@@ -103,7 +103,7 @@ func (m *monitor) onAnyIn(ctx context.Context, database string, query func(conte
 		return ctx.Err()
 	}
 	state := m.connector.deps.State()
-	servers, err := usable(state), m.connector.noServer(state)
+	servers, err := m.connector.toAsk(state), m.connector.noServer(state)
 	var noLease error // takes precedence, because a silence hides the standbys too
 	for i, b := range servers {
 		if err = m.runOnWithTimeout(ctx, b, database, query, i < len(servers)-1); err == nil {
@@ -148,6 +148,14 @@ func usable(s *cluster.State) []cluster.Backend {
 		}
 	}
 	return servers
+}
+
+// toAsk is like usable, but omits the servers beyond a cut between the sites, each of which would delay every login.
+func (c *Connector) toAsk(s *cluster.State) []cluster.Backend {
+	if c.deps.BeyondCut == nil {
+		return usable(s)
+	}
+	return slices.DeleteFunc(usable(s), c.deps.BeyondCut)
 }
 
 // runOnWithTimeout runs query on b. If another server remains to be tried, b must respond within

@@ -278,6 +278,18 @@ func (p *Pool) endTerm() []*BackendConn {
 	return nil
 }
 
+// AbandonPrimary closes all connections to the primary, and discards what it has not received. New connections may
+// be opened at once.
+func (p *Pool) AbandonPrimary() {
+	p.locked(func() []*BackendConn {
+		if p.mu.term == nil {
+			return nil
+		}
+		p.mu.term.reported.Do(func() {}) // the caller knows the reason, which is none of those in logEnd
+		return p.endTerm()
+	})
+}
+
 // Term returns the PrimaryTerm to which a connection to b must belong if it is opened outside the pool. It
 // returns nil if b is a standby.
 func (p *Pool) Term(b cluster.Backend) (t *PrimaryTerm, err error) {

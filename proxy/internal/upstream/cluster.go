@@ -94,6 +94,8 @@ type Settings struct {
 	PrepareUntimed bool
 	// KeepListening is true if sessions that have run LISTEN survive the loss of the primary.
 	KeepListening bool
+	// NoFallback is true if read-only sessions must use a standby within balance.max_lag.
+	NoFallback bool
 }
 
 // Cluster is one primary with its standbys, as this process uses them. It is safe for concurrent use.
@@ -134,6 +136,7 @@ type Cluster struct {
 	settings          atomic.Pointer[Settings]
 	settingsChanged   notify.Signal
 	sharesConnections atomic.Bool // true after the first session in transaction mode
+	cut               atomic.Bool // see SetCut
 	// denials is incremented when a statement is barred from standbys after failing on one, and again when
 	// that ban expires.
 	denials    atomic.Uint64
@@ -247,8 +250,8 @@ func (c *Cluster) followState(ctx context.Context) {
 	lapse := time.NewTimer(0)
 	defer lapse.Stop()
 	probed, blocked := make(map[string]time.Time), make(map[string]time.Time)
-	for {
-		changed, leased := c.Changed(), c.Lease.Changed()
+	for wasCut := false; ; {
+		changed, leased, cut := c.Changed(), c.Lease.Changed(), c.cut.Load()
 		var seen <-chan struct{}
 		if c.ObservationsChanged != nil {
 			seen = c.ObservationsChanged()
@@ -260,6 +263,10 @@ func (c *Cluster) followState(ctx context.Context) {
 		} else {
 			lapse.Stop()
 		}
+		if cut && !wasCut {
+			c.Pools.AbandonPrimary() // after UpdateRouting, so that interrupted reads are retried on a standby
+		}
+		wasCut = cut
 		c.reportBlockedStandbys(blocked)
 		select {
 		case <-ctx.Done():
@@ -309,6 +316,7 @@ func (c *Cluster) connectorDeps() backend.Deps {
 	return backend.Deps{
 		State:        c.State,
 		Observations: c.Observations,
+		BeyondCut:    func(b cluster.Backend) bool { return c.cut.Load() && !c.Observations()[b.Name].Alive },
 		Term: func(b cluster.Backend) (backend.Term, error) {
 			t, err := c.Pools.Term(b)
 			return TermOf(t), err

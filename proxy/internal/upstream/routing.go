@@ -89,6 +89,9 @@ func (c *Cluster) UpdateRouting() time.Duration {
 		r.ReadOnlyStandbys = free
 	}
 	r.WeightedReadOnly = slices.DeleteFunc(slices.Clone(r.ReadOnlyStandbys), func(c lb.Candidate) bool { return c.Weight == 0 })
+	if c.cut.Load() {
+		c.replaceFallback(r, state)
+	}
 	r.All = slices.Clone(r.Standbys)
 	r.Isolation = c.Observations()[state.Primary].Isolation
 	for _, s := range r.Standbys {

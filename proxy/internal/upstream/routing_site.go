@@ -28,3 +28,21 @@ func (r *Routing) preferSite(state *cluster.State, site string) {
 		r.Standbys, r.FarStandbys = own, slices.DeleteFunc(r.Standbys, func(c lb.Candidate) bool { return !far(c) })
 	}
 }
+
+// SetCut records whether this member's site is cut off from the primary. At the start of a cut, the connections to the primary
+// are closed. During it, read-only sessions and their logins use only the servers that respond.
+func (c *Cluster) SetCut(cut bool) {
+	if c.cut.Swap(cut) != cut {
+		c.settingsChanged.Set()
+	}
+}
+
+// replaceFallback gives the read-only sessions that would use the primary to the standbys, whatever their lag and weight.
+func (c *Cluster) replaceFallback(r *Routing, state *cluster.State) {
+	if len(r.ReadOnlyStandbys) == 0 && !c.Settings().NoFallback {
+		r.ReadOnlyStandbys = lb.CurrentStandbys(state, c.Observations(), 0)
+	}
+	if len(r.WeightedReadOnly) == 0 {
+		r.WeightedReadOnly = r.ReadOnlyStandbys
+	}
+}

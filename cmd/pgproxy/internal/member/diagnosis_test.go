@@ -60,6 +60,14 @@ var provoke = map[string]func(*situation){
 		s.deps.Managed, s.state.Sites = true, map[string]string{"h1": "east", "h2": "east", "w": "west"}
 		s.state.Guarantee = &cluster.Guarantee{Rule: cluster.SyncRule{OtherSite: true}, Standbys: []cluster.GuaranteedBy{{Backend: "h2"}}}
 	},
+	"site_spelling": func(s *situation) {
+		s.state.Sites = map[string]string{"h1": "east", "h2": "East", "w": "west"}
+	},
+	"address_far": func(s *situation) {
+		s.state.Sites = map[string]string{"h1": "east", "h2": "west", "w": "north"}
+		s.state.Addresses = []cluster.Address{{Address: "10.0.0.9/24", Holder: "h2"}}
+		s.h1.Links = []cluster.Link{{Address: "10.0.0.9/24"}}
+	},
 	"site_majority": func(s *situation) {
 		s.deps.Managed, s.state.Sites = true, map[string]string{"h1": "east", "h2": "west", "w": "west"}
 		s.membership.Members = append(s.membership.Members, pcp.MemberStatus{Name: "w", State: "follower"})

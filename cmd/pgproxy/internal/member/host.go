@@ -26,6 +26,9 @@ func (m *member) completeReport(r *cluster.Report) {
 	r.Interfaces, r.Compared = m.interfaces.current(), m.comparedKeys()
 	r.Site = m.running().Site
 	m.reportShared(r)
+	if m.cut != nil {
+		m.cut.Report(r)
+	}
 	if fault := m.fileError.Load(); fault != nil {
 		r.Differs = cluster.DiffersByFault + *fault
 	}

@@ -73,6 +73,7 @@ type member struct {
 	block       *blockKeeper  // nil if there is no agent
 	keeper      *drbd.Keeper  // nil unless the server uses a DRBD disk
 	reach       *outcome.Reach
+	cut         *outcome.Cut // nil on a witness
 	addresses   *vip.Group
 	pgpool      *pgpool.Server     // nil unless pcp.pgpool.listen is set
 	status      *statusServer      // nil unless metrics.listen is set
@@ -122,6 +123,7 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, link
 		return nil, err
 	}
 	m.reach = &outcome.Reach{Member: cfg.Name, State: m.main.watchdog.State, Connect: m.connectTo}
+	m.cut = m.newCut()
 	if m.main.operator, err = m.newOperator(); err != nil {
 		return nil, err
 	}
@@ -219,6 +221,9 @@ func (m *member) run(ctx context.Context) error {
 	start("changes", m.forwardChanges)
 	start("systemd", m.updateSystemdStatus)
 	start("reach", m.reach.Run)
+	if m.cut != nil {
+		start("cut", m.cut.Run)
+	}
 	if m.cfg.Watchdog != nil {
 		start("interfaces", m.watchInterfaces)
 		start("hosts", m.followHosts)

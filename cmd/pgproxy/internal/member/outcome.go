@@ -27,9 +27,23 @@ func (s *stack) newWriteWatcher(byReload bool) *outcome.Watcher {
 		Leased: func(primary string) (lease, usable bool) {
 			return time.Now().Before(s.watchdog.LeaseEnd()), s.lease().Left(primary) > 0
 		},
-		Responds: func(primary string) bool { return s.monitor.Observations()[primary].Alive },
+		Responds: s.responds,
 		Changed:  s.watchdog.Nudge, LastWorked: lastWorked, Logger: s.log,
 	})
+}
+
+// responds reports whether a server has responded to this member's last health check.
+func (s *stack) responds(backend string) bool { return s.monitor.Observations()[backend].Alive }
+
+// newCut returns the component that sends the clients to another site, or nil on a witness.
+func (m *member) newCut() *outcome.Cut {
+	if m.cfg.Witness() {
+		return nil
+	}
+	return &outcome.Cut{
+		Member: m.cfg.Name, State: m.main.watchdog.State, Reports: m.main.watchdog.AllReports, Responds: m.main.responds,
+		TurnAway: m.proxyServer.TurnAway, Readmit: m.proxyServer.Readmit, Logger: m.main.log,
+	}
 }
 
 // outcome returns this member's observation of writes, or nil for a witness and for a cluster without

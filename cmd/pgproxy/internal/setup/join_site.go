@@ -33,7 +33,8 @@ func (j *joining) inspectSite(ctx context.Context, p *invite.Preview) error {
 	return checkDistance(ctx, p, roundTrip)
 }
 
-// checkSite returns an error unless both the host and the cluster have sites, or neither has.
+// checkSite returns an error unless both the host and the cluster have sites, or neither has. It also refuses another
+// spelling of an existing site.
 func checkSite(p *invite.Preview, site string) error {
 	switch {
 	case site == "" && len(p.Sites) > 0:
@@ -44,6 +45,11 @@ func checkSite(p *invite.Preview, site string) error {
 		return errors.New("a cluster with a DRBD disk cannot have sites; leave out --site")
 	case len(p.Sites) == 0:
 		return errors.New("--site needs a site on every member of the cluster; set those first, as sites.md describes, or leave out --site")
+	}
+	for _, name := range p.Sites {
+		if name != site && strings.EqualFold(name, site) {
+			return fmt.Errorf("the cluster has the site %s, which differs from %s only in case; use the same spelling", name, site)
+		}
 	}
 	return nil
 }

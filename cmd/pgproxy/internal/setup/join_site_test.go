@@ -18,6 +18,7 @@ func TestCheckSite(t *testing.T) {
 	wantError(t, "no sites", checkSite(&invite.Preview{}, ""), "")
 	wantError(t, "a new site", checkSite(labeled, "north"), "")
 	wantError(t, "only the cluster", checkSite(labeled, ""), "(east, west); name this host's with --site")
+	wantError(t, "another spelling", checkSite(labeled, "East"), "only in case")
 	wantError(t, "only the host", checkSite(&invite.Preview{}, "east"), "a site on every member")
 	wantError(t, "DRBD", checkSite(&invite.Preview{Backends: []invite.Backend{{Storage: "drbd"}}}, "east"), "DRBD")
 	wantError(t, "invalid name", Role{Name: "h2", Site: "a b"}.Validate(), "site")
