@@ -101,7 +101,7 @@ func TestPromotionSkipsForeignTimelines(t *testing.T) {
 }
 
 // TestStandbyIgnoresForeignTimeline restarts a standby and breaks its stream, which both make it search the archive. It
-// is then promoted while the archive is unreachable.
+// is then promoted while the archive is unreachable, and has to replace the skipped file, which was removed meanwhile.
 func TestStandbyIgnoresForeignTimeline(t *testing.T) {
 	w := newRestoringWorld(t, 1)
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
@@ -130,6 +130,12 @@ func TestStandbyIgnoresForeignTimeline(t *testing.T) {
 	w.skipped = 1
 	w.adopt("h2")
 	w.awaitFollows("h1")
+	w.setFile(historyIn(w.dir, 2), false)
+	w.outage(false)
+	w.awaitArchived(h2, "00000002.history")
+	if got, err := os.ReadFile(historyIn(w.dir, 2)); string(got) != foreignHistory {
+		t.Errorf("the archive has the history %q (%v), want %q", got, err, foreignHistory)
+	}
 }
 
 // TestOwnTimelineIsNotForeign archives a timeline while an agent cannot know whether the cluster has begun it.

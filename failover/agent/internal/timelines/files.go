@@ -79,7 +79,7 @@ func (k *Keeper) Discard(replayed cluster.LSN) (err error) {
 		passed := !slices.ContainsFunc(datadir.ParseHistory(string(content)), func(f cluster.Fork) bool {
 			return f.Timeline <= state.Timeline && f.End >= replayed
 		})
-		foreign := timeline > state.Timeline || k.LacksSkip(state) && timeline > state.History[len(state.History)-1].Timeline
+		foreign := timeline > state.Timeline || k.LacksSkip(state) && timeline >= firstSkipped(state)
 		if foreign && passed && disk.Exists(path) || isPlaceholder(path) {
 			err = errors.Join(err, disk.Remove(path))
 		}
@@ -90,6 +90,13 @@ func (k *Keeper) Discard(replayed cluster.LSN) (err error) {
 // LacksSkip reports whether the cluster's last promotion has skipped a number, and the server does not have the new
 // history file. Until that file is archived, the newest timeline in the archive is a foreign one.
 func (k *Keeper) LacksSkip(state *cluster.State) bool {
-	n := len(state.History)
-	return n > 0 && state.History[n-1].Timeline+1 < state.Timeline && !disk.Exists(k.path(fileName(state.Timeline)))
+	return firstSkipped(state) != 0 && !disk.Exists(k.path(fileName(state.Timeline)))
+}
+
+// firstSkipped returns the lowest number that the cluster's last promotion has skipped, or 0 if there is none.
+func firstSkipped(state *cluster.State) uint32 {
+	if n := len(state.History); n > 0 && state.History[n-1].Timeline+1 < state.Timeline {
+		return state.History[n-1].Timeline + 1
+	}
+	return 0
 }

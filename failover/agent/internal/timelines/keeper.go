@@ -50,6 +50,7 @@ type Keeper struct {
 	deps     Deps
 	record   atomic.Pointer[record] // only Load and Run write it
 	requests chan chan struct{}     // Run closes each request after a check
+	gapless  uint32                 // the timeline for which closeGap has nothing left to do; only Run uses it
 }
 
 // New returns a Keeper. Call Load before Run.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -45,6 +46,9 @@ func (k *Keeper) probe(ctx context.Context, state *cluster.State, known int, wan
 		}
 	})
 	defer os.Remove(k.path(fetchedFile)) // The next fetch reports a file that cannot be removed.
+	if err := k.closeGap(ctx, command, state); err != nil {
+		return nil, err
+	}
 	found, err := k.search(ctx, command, state.Timeline)
 	if err != nil || len(found) >= known {
 		return found, err
@@ -54,6 +58,32 @@ func (k *Keeper) probe(ctx context.Context, state *cluster.State, known int, wan
 		return nil, errors.Join(errors.New("restore_command does not deliver the cluster's own WAL"), err)
 	}
 	return k.search(ctx, command, state.Timeline)
+}
+
+// closeGap has a new primary archive the history files of the numbers that it has skipped, if an operator has removed
+// them just before. A restore would otherwise end silently on the previous timeline.
+func (k *Keeper) closeGap(ctx context.Context, command string, state *cluster.State) error {
+	first := firstSkipped(state)
+	if first == 0 || state.Primary != k.deps.Backend || k.gapless == state.Timeline {
+		return nil
+	}
+	if ok, err := k.fetch(ctx, command, fileName(state.Timeline)); !ok {
+		return err
+	}
+	for timeline := first; timeline < state.Timeline; timeline++ {
+		name := fileName(timeline)
+		archived, err := k.fetch(ctx, command, name)
+		if err == nil && !archived && disk.Exists(k.path(name)) && !isPlaceholder(k.path(name)) {
+			k.deps.Log.Info("archiving the history file of a skipped timeline again, because restores need it", "file", name)
+			status := k.path(filepath.Join("archive_status", name))
+			err = errors.Join(disk.Remove(status+".done"), disk.Mark(status+".ready"), datadir.Wake(k.deps.Server.DataDir(), "archiver"))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	k.gapless = state.Timeline
+	return nil
 }
 
 // archivedFile returns the name of a file that the archive should have.
