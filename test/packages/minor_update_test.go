@@ -64,16 +64,15 @@ func TestMinorUpdate(t *testing.T) {
 	h1.awaitOutput("pgproxy nodes", "^h2 .* down ")
 	h2.wait("the agent has noticed the shutdown", "", "test -e /var/lib/pgproxy/agent/stopped")
 	h2.run(replaceProgram)
-	// The package has no new libraries, so a long wait for the next attempt keeps h3 from streaming until its restart.
+	// As after a real update, only the next postmaster of h3 can load the WAL receiver's library.
+	const library = "/usr/lib/postgresql/15/lib/libpqwalreceiver.so"
+	h3.run("mv " + library + ` /root/library && systemd-run sh -c "tail --pid $(` + postmaster + ") -f /dev/null; mv /root/library " + library + `"`)
 	h3.run(replaceProgram)
-	h3.run(locally("postgres", "ALTER SYSTEM SET wal_retrieve_retry_interval = '1h'") + " -c 'SELECT pg_reload_conf()'")
-	h3.run(locally("postgres", "SELECT pg_terminate_backend(pid) FROM pg_stat_wal_receiver"))
-	h1.awaitOutput("pgproxy status", "restart_after_update is false on h3.* run pgproxy restart")
-	h2.run("! pg_isready")
-	h1.run("pgproxy detach h2")
-	h3.awaitOutput(locally("postgres", "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_wal_receiver"), "^0$")
-	h1.run("pgproxy restart --pending --yes")
+	h1.run(locally("postgres", "SELECT pg_terminate_backend(pid) FROM pg_stat_replication"))
+	h1.wait("h3 cannot return to service", "", "pgproxy detach h3 && pgproxy attach h3 && pgproxy status | grep 'is false on h3.* run pgproxy restart' && pgproxy nodes | grep '^h3 .* waiting '")
+	h1.run("pgproxy detach h2 && pgproxy restart --pending --yes")
 	h3.run(runsNewProgram)
+	h2.run("! pg_isready")
 	t.Logf("writes waited for at most %v", w.stop())
 }
 
