@@ -95,7 +95,11 @@ func Decide(in Input) Decision {
 	p.recordSites()
 	p.adoptConfiguration()
 	p.views = p.mergeReports()
-	for _, step := range steps {
+	due := steps
+	if r := p.state.Restore; r != nil {
+		due, p.waiting = stepsInRestore, "a restore is under way on "+r.Backend
+	}
+	for _, step := range due {
 		step(p)
 	}
 	if b := p.state.Backend(p.state.Primary); b != nil && b.Status != cluster.StatusDown && p.state.Operation == nil || p.withoutBackends() {
@@ -188,6 +192,9 @@ var steps = []func(*pass){
 	recordTolerance,
 	recordSilences,
 }
+
+// stepsInRestore replaces steps during pgproxy restore, when the leader must not judge the servers (S15).
+var stepsInRestore = []func(*pass){recordOutageStart, assignAddresses, updateOutage}
 
 // pass holds the working data of one call of Decide.
 type pass struct {

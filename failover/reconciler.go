@@ -270,6 +270,7 @@ func (r *Reconciler) probeAll(ctx context.Context, backend string) {
 func logLevel(c cluster.Command) slog.Level {
 	switch c.Kind {
 	case cluster.KindClearPrimary, cluster.KindMarkRebuild, cluster.KindBegin, cluster.KindAbandon, cluster.KindEnd,
+		cluster.KindBeginRestore, cluster.KindDiscardRestore, cluster.KindAcceptRestore, cluster.KindCancelRestore,
 		cluster.KindRecoverFailed, cluster.KindUpgraded:
 		return slog.LevelWarn
 	case cluster.KindSetStatus:

@@ -95,6 +95,7 @@ func (s *Server) verbs() map[string]verb {
 		"POST attach":          s.awaitState(s.attach),
 		"POST detach":          s.awaitState(s.detach),
 		"POST recover":         s.awaitState(s.recover),
+		"POST restore":         s.awaitState(s.restore),
 		"POST promote":         s.awaitState(s.promote),
 		"POST promote/plan":    s.awaitState(s.planPromote),
 		"POST promote/prepare": s.awaitState(s.preparePromote),

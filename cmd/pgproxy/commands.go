@@ -20,6 +20,7 @@ func commands() []*cobra.Command {
 		newJoinCommand(),
 		newLeaveCommand(),
 		newServerCommand(),
+		newRestoreCommand(),
 		newDiskCommand(),
 		newFencePeerCommand(),
 		newUnfencePeerCommand(),

@@ -39,7 +39,11 @@ such thing, or if it is unknown.`,
 		Short: "Start the server, and wait until it accepts connections",
 		Long: `Start the server in its systemd unit, or else with pg_ctl, and wait until it accepts connections.
 The server starts in the role that its files give it. If another host may have become the primary,
-start pgproxy instead. A restored backup with recovery.signal first gets the shared settings.`,
+start pgproxy instead.
+
+A restored backup with recovery.signal first gets the shared settings. It follows the cluster's
+timeline, unless recovery_target_timeline has another value than "latest". The command waits until
+that recovery ends or pauses, and prints the time of the last replayed commit.`,
 	}, func(ctx context.Context, cmd *cobra.Command, s setup.LocalServer) error {
 		return s.Start(ctx, cmd.OutOrStdout())
 	}), onServer(&cobra.Command{

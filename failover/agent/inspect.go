@@ -58,7 +58,8 @@ func (a *Agent) inspect(ctx context.Context) inspection {
 	s := inspection{began: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
-	s.DiskSlow = a.disk.slow(a.cfg.Timeout)
+	// The probe writes a file, and a backup tool needs an empty directory.
+	s.DiskSlow = !a.deps.State().Restoring(a.deps.Backend) && a.disk.slow(a.cfg.Timeout)
 	done := make(chan inspection, 1)
 	// If the previous inspection is still blocked on the disk, do not start another goroutine.
 	if a.readingFiles.CompareAndSwap(false, true) {
@@ -101,6 +102,9 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	s.pid, s.postmaster = pid, cluster.PostmasterGone
 	a.postmasterPID.Store(int64(pid))
 	switch {
+	case pid != 0 && a.deps.State().Restoring(a.deps.Backend):
+		// The keepers and the housekeeping leave a starting server alone.
+		s.State, s.postmaster = cluster.ServerStarting, cluster.PostmasterRunning
 	case pid != 0:
 		s.replaced = update.Replaced(pid)
 		if s.postmaster = cluster.PostmasterRunning; datadir.Stopping(dir) {

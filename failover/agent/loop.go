@@ -308,6 +308,14 @@ func (l *loop) applyState(now *cluster.State) {
 	v := &l.view
 	was := v.State
 	v.State = now
+	if was != nil && was.Restore != nil && now.Restore == nil {
+		// pgproxy restore has stopped the server and may have replaced its files, like a step of the agent.
+		l.taskEndedAt, l.fresh, l.mayHaveStopped = time.Now(), false, true
+	}
+	if was != nil && was.Restore != nil {
+		l.dataDirMissingAt = time.Time{}
+		l.setStopped(StoppedBeforeAgent)
+	}
 	if was == nil || was == now {
 		return
 	}

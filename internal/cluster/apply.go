@@ -109,9 +109,17 @@ var backendCommands = map[Kind]func(*edit, *Backend, Command) error{
 	KindRestored:      (*edit).quarantineRestored,
 	KindReversed:      (*edit).recordReversal,
 	KindDowngrade:     (*edit).downgrade,
+
+	KindBeginRestore:   (*edit).beginRestore,
+	KindDiscardRestore: (*edit).discardRestore,
+	KindAcceptRestore:  (*edit).acceptRestore,
+	KindCancelRestore:  (*edit).cancelRestore,
 }
 
 func (e *edit) apply(c Command) error {
+	if err := e.checkRestore(c); err != nil {
+		return err
+	}
 	if change := clusterCommands[c.Kind]; change != nil {
 		return change(e, c)
 	}
@@ -452,14 +460,20 @@ func (e *edit) replaceClusterData(b *Backend, c Command) error {
 	}
 	e.clearPrimary(c)
 	e.Former, e.Replaced, e.SystemID, e.Timeline, e.History, e.PrimaryTerms = "", e.SystemID, 0, 0, nil, nil
-	e.Sync, e.Logs, e.Upgrade = Sync{}, nil, nil
+	e.Upgrade = nil
+	e.forgetStandbys()
+	b.Rebuild = false
+	e.rebuildOthers(b, Command{Reason: "the cluster has the data of " + b.Name + " now"})
+	return nil
+}
+
+// forgetStandbys discards the records of which standbys have the commits, when the data is replaced.
+func (e *edit) forgetStandbys() {
+	e.Sync, e.Logs = Sync{}, nil
 	e.StrictPending = e.Format >= Release110 && e.Guarantee != nil && e.Guarantee.Rule.Strict && e.StrictSuspended.IsZero()
 	if !e.StrictPending {
 		e.Guarantee = nil
 	}
-	b.Rebuild = false
-	e.rebuildOthers(b, Command{Reason: "the cluster has the data of " + b.Name + " now"})
-	return nil
 }
 
 // rebuildOthers marks all servers to be rebuilt that do not have the data directory of b.

@@ -109,10 +109,15 @@ const (
 	// KindDowngrade gives up a committed upgrade, and begins a failover to Backend. Due lists the standbys that still have
 	// the old version's data. It requires Expect.
 	KindDowngrade
-	KindSites      // replaces State.Sites with Sites
-	KindTolerance  // sets State.Tolerance to Tolerance
-	KindSilences   // records Silences
-	KindWALGivenUp // records that the primary has given up the WAL for Backend
+	KindSites     // replaces State.Sites with Sites
+	KindTolerance // sets State.Tolerance to Tolerance
+	KindSilences  // records Silences
+	// These are the steps of pgproxy restore on Backend.
+	KindBeginRestore
+	KindDiscardRestore
+	KindAcceptRestore // uses SystemID, Timeline and History; requires Expect
+	KindCancelRestore // uses Forced; requires Expect
+	KindWALGivenUp    // records that the primary has given up the WAL for Backend
 )
 
 var kindNames = []string{
@@ -167,6 +172,10 @@ var kindNames = []string{
 	KindSites:          "sites",
 	KindTolerance:      "tolerance",
 	KindSilences:       "silences",
+	KindBeginRestore:   "begin restore",
+	KindDiscardRestore: "discard restore",
+	KindAcceptRestore:  "accept restore",
+	KindCancelRestore:  "cancel restore",
 	KindWALGivenUp:     "WAL given up",
 }
 
@@ -361,7 +370,8 @@ func (c Command) String() string {
 		}
 	case KindSetRole:
 		fmt.Fprintf(&b, " %s", c.Role)
-	case KindAdoptPrimary, KindUpgraded:
+	case KindBeginRestore, KindDiscardRestore, KindCancelRestore:
+	case KindAdoptPrimary, KindUpgraded, KindAcceptRestore:
 		fmt.Fprintf(&b, " timeline %d system %d", c.Timeline, c.SystemID)
 	case KindBegin:
 		fmt.Fprintf(&b, " %s", c.Operation)

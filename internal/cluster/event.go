@@ -114,6 +114,12 @@ const (
 	EventTolerance
 	EventTolerated
 
+	// The events of pgproxy restore require Release130.
+	EventRestoreBegins
+	EventRestoreDiscarded
+	EventRestoreAccepted
+	EventRestoreCanceled
+
 	EventWALGivenUp // requires Release130
 )
 
@@ -195,6 +201,11 @@ var eventForms = []struct{ name, text string }{
 
 	EventTolerance: {"tolerance", "the tolerance for silences is %s"},
 	EventTolerated: {"tolerated", "tolerated a silence: %s"},
+
+	EventRestoreBegins:    {"restore_begins", "restore begins"},
+	EventRestoreDiscarded: {"restore_discarded", "restore: the attempt is discarded"},
+	EventRestoreAccepted:  {"restore_accepted", "restore accepted"},
+	EventRestoreCanceled:  {"restore_canceled", "restore canceled"},
 
 	EventWALGivenUp: {"wal_given_up", "the primary gave up the WAL for this standby, because its disk was running out of space"},
 }

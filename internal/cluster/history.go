@@ -99,7 +99,8 @@ func (e *edit) recordChange(before *State, c Command) {
 		change.Upgrade.Old = nil // The settings may be large or secret.
 	}
 	replaced := c.Override && (before.SystemID != e.SystemID || before.Timeline > e.Timeline) || c.Renew && e.Format >= Release110
-	if replaced && change.From != "" {
+	restored := e.Format >= Release130 && change.Cause.Is(cause.DataReplaced)
+	if (replaced || restored) && change.From != "" {
 		change.Unknown, change.UnknownCause = e.stored(&cause.Cause{Code: cause.DataReplaced, Backend: change.To})
 	} else if e.Forsaken(change.From) {
 		change.UnknownCause = &cause.Cause{Code: cause.Downgraded}

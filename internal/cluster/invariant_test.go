@@ -89,6 +89,9 @@ func (l *ledger) step(t *rapid.T, s *State, c Command, next *State) {
 	if s.SystemID != 0 && next.SystemID != s.SystemID {
 		t.Fatalf("%v: system identifier %d after %d", c, next.SystemID, s.SystemID)
 	}
+	if next.Restore != nil && (next.Primary != "" || next.Operation != nil) {
+		t.Fatalf("%v: a restore has the primary %q and the operation %+v, want neither", c, next.Primary, next.Operation)
+	}
 	l.operations(t, s, c, next)
 	l.marks(t, c, next.Epoch != s.Epoch, next)
 	primaryChange(t, s, c, next)
@@ -117,6 +120,8 @@ func (l *ledger) operations(t *rapid.T, s *State, c Command, next *State) {
 	o, n := s.Operation, next.Operation
 	switch {
 	case o == nil && n == nil:
+	case s.Restore != nil && next.Restore == nil && n.Phase == PhaseRestart && n.Old == s.Restore.Backend:
+	case c.Kind == KindBeginRestore && n == nil && o.Phase == PhaseDetach:
 	case o == nil:
 		if n.ID <= l.operation || c.Kind != KindBegin || n.Phase != PhaseBarrier && n.Phase != PhaseDrain && n.Phase != PhaseCheckpoint {
 			t.Fatalf("%v: operation %+v began after %d", c, *n, l.operation)

@@ -36,7 +36,7 @@ type Run struct {
 // Comparable reports whether the WAL of a backend counts as evidence against the last primary.
 func (s *State) Comparable(backend string) bool {
 	b := s.Backend(backend)
-	return b != nil && backend != s.LastPrimary() && !b.Rebuild && !s.OnDisk(backend) &&
+	return b != nil && s.Restore == nil && backend != s.LastPrimary() && !b.Rebuild && !s.OnDisk(backend) &&
 		b.Status != StatusDetached && b.Status != StatusQuarantined
 }
 

@@ -140,6 +140,8 @@ type State struct {
 	Tolerance time.Duration `json:"tolerance,omitempty"`
 	// Silences lists the recent silences, oldest first. It is immutable.
 	Silences []Silence `json:"silences,omitempty"`
+	// Restore is non-nil while pgproxy restore is under way.
+	Restore *Restore `json:"restore,omitempty"`
 }
 
 // LastPrimary returns the name of the primary, or of the former primary while there is none. It returns "" if

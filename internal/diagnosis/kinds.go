@@ -67,6 +67,12 @@ var Kinds = []Kind{
 		Remedy:  "See [Troubleshooting](troubleshooting.md#no-primary).",
 	},
 	{
+		Name:    "restore",
+		Text:    "a restore keeps all clients out; end it on this server's host with pgproxy restore accept or cancel",
+		Meaning: "A [point-in-time recovery](backups.md#point-in-time-recovery) has begun, so no server is in use.",
+		Remedy:  "Complete it on the named server's host, or run `pgproxy restore cancel` there.",
+	},
+	{
 		Name: "operation_late", Public: unchanged,
 		Text:    "the %s is taking longer than expected; see pgproxy events",
 		Meaning: "A failover or switchover has been running for more than a minute, or an upgrade for a minute more than its `--max-pause`. A planned change that advances is not reported.",

@@ -21,6 +21,8 @@ func primary(s *Snapshot) []Finding {
 	hasPrimary := slices.ContainsFunc(s.State.Backends, func(b cluster.Backend) bool { return b.Role == cluster.RolePrimary })
 	switch o := s.State.Operation; {
 	case s.CutOff:
+	case s.State.Restore != nil:
+		return []Finding{found(Finding{Kind: "restore", Backend: s.State.Restore.Backend, Since: s.State.Restore.Since}, "")}
 	case o != nil && o.Kind.Planned() && s.Reports.Advancing(s.State, s.Now):
 	case o != nil && s.Now.Sub(o.Began) > operationGrace+cmp.Or(s.State.Upgrading(), &cluster.Upgrade{}).MaxPause:
 		return []Finding{found(Finding{Kind: "operation_late"}, o.Kind.String())}
@@ -32,7 +34,7 @@ func primary(s *Snapshot) []Finding {
 
 // servers finds the servers that are not in use or whose agent has failed, unless pgproxy is dealing with them.
 func servers(s *Snapshot) (all []Finding) {
-	if s.CutOff {
+	if s.CutOff || s.State.Restore != nil {
 		return nil
 	}
 	for i := range s.State.Backends {

@@ -17,7 +17,7 @@ func State(s *cluster.State, details DetailRule) *cluster.State {
 		Epoch: s.Epoch, Format: s.Format, Primary: s.Primary, Former: s.Former, Timeline: s.Timeline, FailoverOff: s.FailoverOff,
 		StrictSuspended: s.StrictSuspended, Upgrade: upgrade(s.Upgrade),
 		Disk:      s.Disk, // it contains no text except backend names
-		Tolerance: s.Tolerance, Silences: s.Silences,
+		Tolerance: s.Tolerance, Silences: s.Silences, Restore: s.Restore,
 		Sites: s.Sites, Sync: cluster.Sync{Num: s.Sync.Num, Standbys: s.Sync.Standbys},
 		Backends: mapSlice(s.Backends, backend), Addresses: mapSlice(s.Addresses, address),
 		Problems: mapSlice(s.Problems, details.problem), Events: mapSlice(s.Events, details.event), Changes: mapSlice(s.Changes, change),

@@ -22,6 +22,8 @@ func (s clusterStatus) Advice() string {
 	noPrimary := (s.Primary == "" || s.primaryDown()) && !s.standbyCluster()
 	switch unadopted := s.problem("not_adopted"); {
 	case s.CutOff != nil || w.NoBackends:
+	case s.problem("restore") != nil:
+		return "complete or cancel the restore on the host of " + s.problem("restore").Node + "; see pgproxy restore --help"
 	case unadopted != nil:
 		return "if " + unadopted.Node + " has the current data, " + s.run("adopt "+unadopted.Node)
 	case s.problem("crash_recovery") != nil:

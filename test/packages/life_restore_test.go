@@ -16,21 +16,29 @@ func (l *life) takeBackup() {
 
 // pointInTime makes a mistake, and returns to the time before it. Without an archive, it returns to a base backup.
 func (l *life) pointInTime() {
-	p := readProcedure(l.t, "backups.md", "Point-in-time recovery")
+	p := readProcedure(l.t, "backups.md", "Recovery by hand")
 	if !l.archives() {
 		l.takeBackup()
 	}
-	target := strings.TrimSpace(l.mustAsk(l.auditor(l.primary), "SET timezone = UTC; SELECT clock_timestamp()"))
+	target := l.now()
 	l.mustAsk(l.application(virtualIP+":9999"), "DROP TABLE log")
 	l.awaitArchive()
 
 	l.everywhere(p.step(1))
 	l.everywhere(p.step(2))
-	if restore := p.step(3, "2026-12-22 14:05:00+00", target); l.has("pgbackrest") {
+	if restore := p.step(3, exampleTarget, target); l.has("pgbackrest") {
 		l.sh("h1", restore)
 	} else {
 		l.sh("h1", "unpack_backup '"+target+"'")
 	}
+	l.foundAgain(p)
+	l.takeBackup()
+	l.everywhere("rm -rf $DATA.before $TABLESPACE.before /disk/wal/*.before /var/lib/pgproxy.before")
+	l.want.unloggedLost = true
+}
+
+// foundAgain follows the recovery by hand from the start of the restored server h1 until the others are rebuilt.
+func (l *life) foundAgain(p *procedure) {
 	start, query := cutLastLine(p.step(4))
 	l.sh("h1", start)
 	l.until("the recovery has ended", func() error { return l.succeeds("h1", query+" | grep -x ' f'") })
@@ -49,9 +57,6 @@ func (l *life) pointInTime() {
 		}
 	}
 	l.sh("h1", p.step(8))
-	l.takeBackup()
-	l.everywhere("rm -rf $DATA.before $TABLESPACE.before /disk/wal/*.before /var/lib/pgproxy.before")
-	l.want.unloggedLost = true
 }
 
 func cutLastLine(block string) (first, last string) {

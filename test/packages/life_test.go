@@ -73,13 +73,18 @@ type life struct {
 	differences map[string]error // see compare
 }
 
-// live runs a life. The description of the draw determines all its choices.
-func live(t *testing.T, d draw) {
+func newLife(t *testing.T, d draw) *life {
 	l := &life{cluster: cluster{t, map[string]*machine{}}, draw: d, layout: layoutOf(d, 15), lab: network(t), primary: "h1"}
 	l.random = rand.New(rand.NewPCG(crc64.Checksum([]byte(d.String()), crc64.MakeTable(crc64.ISO)), 0))
 	l.differences = map[string]error{}
 	t.Logf("-life %s", d)
 	l.connectHosts()
+	return l
+}
+
+// live runs a life. The description of the draw determines all its choices.
+func live(t *testing.T, d draw) {
+	l := newLife(t, d)
 	defer l.reportFailure()
 
 	l.do("the first server", (*life).firstServer)

@@ -223,6 +223,9 @@ func next(v View) Step {
 		return wait("there is no cluster state yet")
 	}
 	b, fence := v.State.Backend(v.Backend), v.Managed && v.FenceDue()
+	if v.State.Restore != nil && b != nil {
+		return nextInRestore(v, b)
+	}
 	if s, ok := nextInUpgrade(v, b); ok {
 		return s
 	}

@@ -281,10 +281,8 @@ func (m *member) run(ctx context.Context) error {
 		return nil
 	})
 	parts.Go(func() error {
-		select {
-		case <-m.serving():
+		if m.awaitServing(clients); clients.Err() == nil {
 			m.reportReady(clients)
-		case <-clients.Done():
 		}
 		return nil
 	})
@@ -334,13 +332,18 @@ func (m *member) serve(ctx context.Context) error {
 	return nil
 }
 
-// serving returns a channel that is closed when the member accepts clients or, on a witness, knows the
-// cluster state.
-func (m *member) serving() <-chan struct{} {
-	if m.server == nil {
-		return m.main.watchdog.Ready()
+// awaitServing waits until the member accepts clients. A witness waits for the cluster state instead, but only
+// briefly, because the operator may be about to found the cluster.
+func (m *member) awaitServing(ctx context.Context) {
+	ready, late := m.main.watchdog.Ready(), time.After(firstStateWait)
+	if m.server != nil {
+		ready, late = m.server.Ready(), nil
 	}
-	return m.server.Ready()
+	select {
+	case <-ready:
+	case <-late:
+	case <-ctx.Done():
+	}
 }
 
 // firstStateWait is how long a starting member waits for the cluster state before it accepts clients. Without

@@ -42,7 +42,7 @@ func checkHost() error {
 	return nil
 }
 
-// Lock calls checkHost, and keeps a second init, join or leave from running at the same time. Call it before
+// Lock calls checkHost, and keeps a second init, join, leave or restore from running at the same time. Call it before
 // inspecting the host. The lock also ends with the process.
 func Lock() (unlock func(), err error) {
 	if err := checkHost(); err != nil {
@@ -54,7 +54,7 @@ func Lock() (unlock func(), err error) {
 	}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("another pgproxy init, join or leave is running on this host: lock %s: %w", lockFile, err)
+		return nil, fmt.Errorf("another pgproxy init, join, leave or restore is running on this host: lock %s: %w", lockFile, err)
 	}
 	return func() { f.Close() }, nil
 }

@@ -146,11 +146,7 @@ func (s *Server) Start(ctx context.Context) (err error) {
 		// The unit can be active although its server has stopped.
 		err = during(ctx, "systemd is starting "+s.Unit, func() error { _, err := Systemctl(ctx, "restart", s.Unit); return err })
 	case !s.Running(ctx):
-		cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "pg_ctl"), "start", "-D", s.DataDirectory, "-W", "-o", s.startOptions(ctx), "-l", s.startLog())
-		if len(s.usual.Environment) > 0 {
-			cmd.Env = s.usual.Environment
-		}
-		_, err = execute(cmd)
+		err = s.launch(ctx, s.startOptions(ctx), s.startLog())
 	}
 	if err != nil {
 		return err
@@ -179,9 +175,23 @@ func (s *Server) startLog() string {
 	return cmp.Or(s.LogFile, filepath.Join(s.DataDirectory, "startup.log"))
 }
 
+// launch runs pg_ctl start, and does not wait for the server.
+func (s *Server) launch(ctx context.Context, options, log string) error {
+	cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "pg_ctl"), "start", "-D", s.DataDirectory, "-W", "-o", options, "-l", log)
+	if len(s.usual.Environment) > 0 {
+		cmd.Env = s.usual.Environment
+	}
+	_, err := execute(cmd)
+	return err
+}
+
 // awaitLogin waits until the server accepts connections.
 func (s *Server) awaitLogin(ctx context.Context) error {
-	err := Await(ctx, serviceTimeout, func(ctx context.Context) error {
+	timeout := serviceTimeout
+	if exists(s.dataFile("recovery.signal")) {
+		timeout = forever
+	}
+	err := s.awaitRunning(ctx, timeout, func(ctx context.Context) error {
 		_, err := s.SQL(ctx, "postgres", "SELECT 1")
 		return err
 	})

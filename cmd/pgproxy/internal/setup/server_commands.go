@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/shellquote"
+	"github.com/pgproxy/pgproxy/pcp"
 )
 
 // A LocalServer is the server that this host's pgproxy.yaml describes. It implements pgproxy server.
@@ -43,6 +44,38 @@ func FindLocalServer(ctx context.Context) (l LocalServer, err error) {
 	return l, err
 }
 
+// These files are in the agent's directory. Only pgproxy restore writes the last two.
+const (
+	layoutFile     = "server.json"
+	positionFile   = "archive_position.json"
+	restoreFile    = "restore.json"
+	attemptLogFile = "restore.log"
+)
+
+func (l LocalServer) agentFile(name string) string {
+	return filepath.Join(l.cfg.DataDir, "agent", name)
+}
+
+// readRecord decodes a file in the agent's directory, if it exists.
+func (l LocalServer) readRecord(name string, into any) error {
+	return l.Owner.As(func() error {
+		text, err := os.ReadFile(l.agentFile(name))
+		if err != nil {
+			return ignoreMissing(err)
+		}
+		if err := json.Unmarshal(text, into); err != nil {
+			return fmt.Errorf("read %s: %w", l.agentFile(name), err)
+		}
+		return nil
+	})
+}
+
+func (l LocalServer) readUsualStart() error {
+	return l.readRecord(layoutFile, &struct {
+		Startup *usualStart `json:"startup"`
+	}{&l.usual})
+}
+
 var errOnDRBD = errors.New("only pgproxy may start and stop a server on a DRBD disk; see drbd.md")
 
 // Stop stops the server.
@@ -53,48 +86,72 @@ func (l LocalServer) Stop(ctx context.Context) error {
 	return l.Server.Stop(ctx)
 }
 
-// Start starts the server. A restored backup first gets the shared settings, because it may be older than they are.
-// Its recovery would pause at a raised limit, and its new timeline might not be archived.
+// Start starts the server. With recovery.signal, it also waits for the recovery.
 func (l LocalServer) Start(ctx context.Context, out io.Writer) error {
 	if l.cfg.Agent.Storage != nil {
 		return errOnDRBD
 	}
-	has := func(name string) bool { return exists(filepath.Join(l.DataDirectory, name)) }
-	if !has("PG_VERSION") {
-		return fmt.Errorf("%s has no database cluster", l.DataDirectory)
+	if err := cmp.Or(l.checkVersion(), checkNoRestore(ctx), l.readUsualStart()); err != nil {
+		return err
 	}
-	agentFile := func(name string) string { return filepath.Join(l.cfg.DataDir, "agent", name) }
-	if exists(agentFile("marker.json")) {
+	if exists(l.agentFile("marker.json")) {
 		return errors.New("the agent has not finished rewinding or rebuilding this server; see pgproxy status")
 	}
-	if !has("standby.signal") && !has("recovery.signal") && !l.Running(ctx) {
+	if !l.recovers() && !l.Running(ctx) {
 		if err := l.checkStillPrimary(ctx, out); err != nil {
 			return err
 		}
 	}
-	saved := struct {
-		Startup *usualStart `json:"startup"`
-	}{&l.usual}
-	if err := l.Owner.As(func() error { return json.Unmarshal([]byte(cmp.Or(readText(agentFile("server.json")), "{}")), &saved) }); err != nil {
-		return fmt.Errorf("read %s: %w", agentFile("server.json"), err)
-	}
 	// The first start renames backup_label, so a value that the operator appends afterward stays in effect.
-	if has("recovery.signal") && has("backup_label") {
-		values, err := member.SharedValues(l.cfg)
+	restored, standby := exists(l.dataFile("recovery.signal")), exists(l.dataFile("standby.signal"))
+	if restored && exists(l.dataFile("backup_label")) {
+		err := l.addSharedSettings(out)
+		if err == nil && !standby {
+			err = l.chooseTimeline(ctx, out)
+		}
 		if err != nil {
 			return err
 		}
-		if err := EditFile(filepath.Join(l.DataDirectory, autoConf), func(old string) string {
-			next, added := withShared(old, (&cluster.Shared{Values: values}).Settings())
-			for _, name := range added {
-				fmt.Fprintf(out, "adding the shared setting %s to %s\n", name, autoConf)
-			}
-			return next
-		}); err != nil {
-			return err
+	}
+	logged := l.watchLogs(ctx)
+	if err := l.Server.Start(ctx); err != nil {
+		return fmt.Errorf("%w%s", err, serverErrors(logged()))
+	}
+	if restored && !standby {
+		if err := l.awaitRecovery(ctx, out); err != nil {
+			return fmt.Errorf("PostgreSQL is %w%s", err, serverErrors(logged()))
 		}
 	}
-	return l.Server.Start(ctx)
+	return nil
+}
+
+// addSharedSettings gives a restored backup the shared settings, because it may be older than they are. Its recovery
+// would pause at a raised limit, and its new timeline might not be archived.
+func (l LocalServer) addSharedSettings(out io.Writer) error {
+	values, err := member.SharedValues(l.cfg)
+	if err != nil {
+		return err
+	}
+	return EditFile(l.dataFile(autoConf), func(old string) string {
+		next, added := withShared(old, (&cluster.Shared{Values: values}).Settings())
+		for _, name := range added {
+			fmt.Fprintf(out, "adding the shared setting %s to %s\n", name, autoConf)
+		}
+		return next
+	})
+}
+
+// checkNoRestore returns an error if the local member reports a restore. Procedures by hand run without that member.
+func checkNoRestore(ctx context.Context) error {
+	local, err := LocalMember()
+	if err != nil {
+		return err
+	}
+	defer local.Close()
+	if state, _ := local.Cluster(pcp.MainCluster).Restore(ctx, "show"); state.Node != "" {
+		return fmt.Errorf("a restore is under way on %s; only pgproxy restore try may start a server", state.Node)
+	}
+	return nil
 }
 
 // checkStillPrimary returns an error if the local member names another primary. It prints a warning if the member does

@@ -14,6 +14,8 @@ const (
 	quietWait = 3 * time.Second
 	// repeatWait is how often it repeats a reason that has not changed.
 	repeatWait = 30 * time.Second
+	// forever is the timeout of a wait that grows with the data.
+	forever = 365 * 24 * time.Hour
 )
 
 // printerKey is the context key of the function that prints messages for the operator.
@@ -64,6 +66,9 @@ func during(ctx context.Context, reason string, f func() error) error {
 	return f()
 }
 
+// errGaveUp marks a result of a check that ends Await.
+var errGaveUp = errors.New("not going to be ready")
+
 // Await calls check until it returns nil. After the timeout, it returns the last error of check.
 func Await(ctx context.Context, timeout time.Duration, check func(ctx context.Context) error) error {
 	deadline, w := time.Now().Add(timeout), newWaiter(ctx)
@@ -71,8 +76,8 @@ func Await(ctx context.Context, timeout time.Duration, check func(ctx context.Co
 		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
 		err := check(attempt)
 		cancel()
-		if err == nil {
-			return nil
+		if err == nil || errors.Is(err, errGaveUp) {
+			return err
 		}
 		if time.Now().After(deadline) {
 			return fmt.Errorf("still not ready after %s: %w", timeout, err)

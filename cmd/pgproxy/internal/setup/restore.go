@@ -1,0 +1,311 @@
+package setup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/pcp"
+)
+
+// proposalWait is how long a step of a restore is repeated while the cluster refuses it, for example in an election.
+const proposalWait = 30 * time.Second
+
+// Restore implements pgproxy restore. Rule S15 in docs/dev/safety.md explains the order of its steps.
+type Restore struct {
+	Dialog
+	Timeline   uint32 // the timeline to follow, or 0 for the default
+	HostIsLost bool
+
+	server   LocalServer
+	member   *pcp.Client
+	cluster  pcp.RestoreState
+	record   restoreRecord
+	accepted bool // true if the last restore has ended with its acceptance
+}
+
+// A restoreRecord is what a host stores about its restores.
+type restoreRecord struct {
+	Places []place `json:"places"`
+	// Aside is true if Places contain none of the old data, and false if they contain nothing else.
+	Aside bool `json:"aside"`
+	// Promoted is true from just before the promotion of the attempt.
+	Promoted bool `json:"promoted"`
+	// Kept holds the places of earlier restores whose old data has not been deleted.
+	Kept []place `json:"kept"`
+}
+
+// Do inspects the host and the cluster, and calls step, which is one of Begin, Try, Accept, Cancel and Finish.
+func (r *Restore) Do(ctx context.Context, step func(context.Context) error) error {
+	unlock, err := Lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	ctx = r.ReportingWaits(ctx)
+	if r.server, err = FindLocalServer(ctx); err != nil {
+		return err
+	}
+	if r.member, err = LocalMember(); err != nil {
+		return err
+	}
+	defer r.member.Close()
+	r.member = r.member.Cluster(pcp.MainCluster)
+	if r.cluster, err = r.member.Restore(ctx, "show"); err != nil {
+		return fmt.Errorf("%w\nIf you cannot repair that, see \"Recovery by hand\" in backups.md", err)
+	}
+	if err := r.server.readRecord(restoreFile, &r.record); err != nil {
+		return err
+	}
+	switch node := r.cluster.Node; {
+	case node == "" && r.record.Aside:
+		r.accepted = r.record.Promoted
+		r.record = restoreRecord{Kept: slices.Concat(r.record.Kept, r.record.Places)}
+	case node == "" || r.HostIsLost:
+	case node != ownBackend(r.server.cfg).Name:
+		return fmt.Errorf("%s. If that host is lost, run pgproxy restore cancel --host-is-lost", r.cluster.Refusal)
+	case len(r.record.Places) == 0:
+		return fmt.Errorf(`%s is lost, so it is unknown which files are the old data; see "Recovery by hand" in backups.md`, r.server.agentFile(restoreFile))
+	}
+	return step(ctx)
+}
+
+func (r *Restore) save() error {
+	text, err := json.Marshal(r.record)
+	if err != nil {
+		return err
+	}
+	return WriteFile(r.server.agentFile(restoreFile), text, r.server.Owner, 0o600)
+}
+
+// propose records a step in the cluster state.
+func (r *Restore) propose(ctx context.Context, step string) error {
+	return Await(ctx, proposalWait, func(ctx context.Context) (err error) {
+		r.cluster, err = r.member.Restore(ctx, step)
+		return err
+	})
+}
+
+// run runs a plan, and then prints what the operator does next.
+func (r *Restore) run(ctx context.Context, heading, next string, steps ...Step) error {
+	err := r.Run(ctx, Plan{heading, steps})
+	if err == nil && !r.DryRun {
+		r.Printf("\n%s\n", next)
+	}
+	return err
+}
+
+// each calls f for the places, as the server's user.
+func (r *Restore) each(places []place, f func(place) error) error {
+	return r.server.Owner.As(func() error {
+		for _, p := range places {
+			if err := f(p); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// Begin leaves the cluster stopped and this host's directories empty.
+func (r *Restore) Begin(ctx context.Context) (err error) {
+	const next = "Restore the files with your backup tool, and then run pgproxy restore try. To go back, run pgproxy restore cancel."
+	if r.record.Aside {
+		return r.run(ctx, "pgproxy will make room for another attempt.", next, r.discard())
+	}
+	var steps []Step
+	if r.cluster.Node == "" {
+		if r.cluster.Refusal != "" {
+			return errors.New(r.cluster.Refusal)
+		}
+		if r.record.Places, err = r.server.findPlaces(ctx); err != nil {
+			return err
+		}
+		steps = append(steps, Step{Title: "Keep all clients out, and stop the other servers", Do: r.takeOutOfUse})
+	}
+	for _, problem := range r.cluster.Archive {
+		r.Printf("warning: %s\n", problem)
+	}
+	return r.run(ctx, "pgproxy will stop the cluster for a restore.", next, append(steps,
+		Step{Title: "Stop this server, which archives its remaining WAL", Do: r.stopOldServer},
+		Step{Title: "Move its data aside, to these directories", Details: asides(r.record.Places), Do: func(ctx context.Context) error {
+			if err := r.each(r.record.Places, func(p place) error { return moveEntries(ctx, r.server.Owner, p.Dir, p.aside(), p.Prefix) }); err != nil {
+				return err
+			}
+			r.record.Aside = true
+			return r.save()
+		}})...)
+}
+
+func (r *Restore) takeOutOfUse(ctx context.Context) error {
+	for _, p := range r.record.Places {
+		if err := p.create(r.server.Owner); err != nil {
+			return err
+		}
+	}
+	if err := r.save(); err != nil {
+		return err
+	}
+	return r.propose(ctx, "begin")
+}
+
+// discard returns the step that deletes an attempt.
+func (r *Restore) discard() Step {
+	return Step{Title: "Stop this server, and delete the restored files", Do: func(ctx context.Context) error {
+		if err := r.propose(ctx, "discard"); err != nil {
+			return err
+		}
+		r.record.Promoted = false
+		if err := errors.Join(r.save(), r.server.stopCompletely(ctx)); err != nil {
+			return err
+		}
+		for _, link := range glob(r.server.DataDirectory, "pg_tblspc/*") {
+			if dir := resolved(link); !covers(r.record.Places, dir) {
+				r.Printf("warning: only the backup has the tablespace in %s, so you must delete its files yourself\n", dir)
+			}
+		}
+		return r.each(r.record.Places, place.empty)
+	}}
+}
+
+// Accept makes the attempt the cluster's data.
+func (r *Restore) Accept(ctx context.Context) error {
+	const next = "The restore is accepted, and pgproxy status shows the rebuilds. Take a new base backup.\n" +
+		"When you no longer need the old data, run pgproxy restore finish."
+	if r.accepted {
+		r.Printf("%s\n", next)
+		return nil
+	}
+	if err := r.checkRestored(ctx); err != nil {
+		return err
+	}
+	promote := Step{Title: "Promote the recovered server to an unused timeline", Do: r.promote}
+	if !r.record.Promoted {
+		if err := r.checkPaused(ctx); err != nil {
+			return fmt.Errorf("no attempt is paused at its target, so run pgproxy restore try first: %w", err)
+		}
+		promote.Details = []string{r.server.lastCommit(ctx)}
+	}
+	commit := Step{Title: "Make it the primary, and rebuild the other servers in place", Do: func(ctx context.Context) error { return r.propose(ctx, "accept") }}
+	if old := r.cluster.Primary; old != r.cluster.Node {
+		commit.Details = []string{fmt.Sprintf("the former primary %s is detached, and keeps its data until you run pgproxy recover %[1]s", old)}
+	}
+	heading := fmt.Sprintf("pgproxy will replace the cluster's data, which is on timeline %d. You cannot cancel the restore afterward.", r.cluster.Timeline)
+	return r.run(ctx, heading, next, promote, commit, r.awaitPrimary())
+}
+
+func (r *Restore) awaitPrimary() Step {
+	return Step{Title: "Wait for the primary", Do: func(ctx context.Context) error {
+		return Await(ctx, serviceTimeout, func(ctx context.Context) error {
+			now, err := r.member.Restore(ctx, "show")
+			if err == nil && !now.Up {
+				err = errors.New("the restore has ended, but no primary is up yet; see pgproxy status")
+			}
+			return err
+		})
+	}}
+}
+
+// Cancel returns the cluster to its old data.
+func (r *Restore) Cancel(ctx context.Context) error {
+	const heading, next = "pgproxy will cancel the restore.", "The restore is canceled, and the servers are starting; see pgproxy status."
+	var steps []Step
+	switch {
+	case r.accepted:
+		return errors.New("the last restore was accepted, and can no longer be canceled; see backups.md")
+	case r.cluster.Node == "":
+		r.Printf("No restore is under way.\n")
+		return nil
+	case r.HostIsLost:
+		return r.run(ctx, heading, next, Step{
+			Title: "Detach " + r.cluster.Node + ", and mark it to be rebuilt", Do: func(ctx context.Context) error { return r.propose(ctx, "abandon") },
+		})
+	case r.record.Aside:
+		steps = append(steps, r.discard())
+	}
+	return r.run(ctx, heading, next, append(steps, Step{Title: "Put the old data back, and start the servers", Do: r.putBack})...)
+}
+
+func (r *Restore) putBack(ctx context.Context) error {
+	r.record.Aside = false
+	if err := r.save(); err != nil {
+		return err
+	}
+	if err := r.each(r.record.Places, func(p place) error { return moveEntries(ctx, r.server.Owner, p.aside(), p.Dir, p.Prefix) }); err != nil {
+		return err
+	}
+	if err := r.propose(ctx, "cancel"); err != nil {
+		return err
+	}
+	return removeAsides(r.record.Places)
+}
+
+// Finish deletes the old data.
+func (r *Restore) Finish(ctx context.Context) error {
+	switch {
+	case r.cluster.Node != "":
+		return errors.New(r.cluster.Refusal)
+	case len(r.record.Kept) == 0:
+		r.Printf("This host has no data from before a restore.\n")
+		return nil
+	case !r.cluster.Up:
+		return errors.New("no primary is up, so the old data may still be needed; see pgproxy status")
+	}
+	return r.run(ctx, "pgproxy will delete the data from before the restore.", "The restore is finished.",
+		Step{Title: "Delete these directories", Details: asides(r.record.Kept), Do: func(context.Context) error {
+			if err := r.each(r.record.Kept, func(p place) error { return ignoreMissing(removeEntries(p.aside(), "")) }); err != nil {
+				return err
+			}
+			if err := removeAsides(r.record.Kept); err != nil {
+				return err
+			}
+			r.record = restoreRecord{}
+			return r.save()
+		}})
+}
+
+// stopOldServer shuts the server down, and says which WAL the archive lacks. A primary archives its last segment
+// during a fast shutdown.
+func (r *Restore) stopOldServer(ctx context.Context) error {
+	s := r.server
+	waiting := func() []string { return glob(s.DataDirectory, "pg_wal/archive_status/*.ready") }
+	for mode := "fast"; s.Running(ctx); {
+		before := waiting()
+		_, err := s.Program(ctx, "pg_ctl", "stop", "-D", s.DataDirectory, "-m", mode, "-t", "30")
+		if err == nil {
+			break
+		} else if ctx.Err() != nil || mode != "fast" {
+			return err
+		}
+		r.Printf("      waiting: PostgreSQL is shutting down, and has %d WAL files to archive\n", len(waiting()))
+		if s.control(ctx, controlState) != "shutting down" && slices.Equal(before, waiting()) {
+			mode = "immediate" // The archiver hangs.
+		}
+	}
+	if err := s.stopCompletely(ctx); err != nil {
+		return err
+	}
+	settings, _ := s.settings() // The data directory may be lost.
+	name := func(path string) string { return strings.TrimSuffix(filepath.Base(path), ".ready") }
+	left := waiting()
+	if len(left) > 0 {
+		r.Printf("warning: the archive lacks %d WAL files, from %s to %s\n", len(left), name(left[0]), name(left[len(left)-1]))
+	}
+	switch {
+	case r.cluster.Primary != r.cluster.Node || s.control(ctx, controlState) != "shut down":
+		r.Printf("warning: %s is not known to have shut down in order, so the archive may lack its last WAL\n", r.cluster.Primary)
+	case !pgconf.Archives(settings):
+		r.Printf("warning: the server does not archive its WAL\n")
+	case len(left) == 0:
+		r.Printf("      the server has archived all its WAL\n")
+		return nil
+	}
+	r.Printf("If your target needs that WAL, see \"Missing WAL\" in backups.md.\n")
+	return nil
+}

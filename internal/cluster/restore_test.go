@@ -1,0 +1,84 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+)
+
+// beforeRestore returns a cluster with the primary a on timeline 2, after the given commands.
+func beforeRestore(t *testing.T, commands ...Command) State {
+	t.Helper()
+	s := State{Format: Format, Epoch: 1, Primary: "a", SystemID: 7, Timeline: 2, Backends: []Backend{
+		{Name: "a", Agent: "a", Status: StatusUp, Role: RolePrimary},
+		{Name: "b", Agent: "b", Status: StatusUp, Role: RoleStandby},
+		{Name: "c", Agent: "c", Status: StatusDown, Role: RoleStandby},
+	}}
+	for _, c := range commands {
+		var err error
+		c.At, c.Expect = testStart, s.Epoch
+		if s, err = Apply(s, c); err != nil {
+			t.Fatal(err)
+		}
+		s = decodeState(t, encode(t, s))
+	}
+	return s
+}
+
+func restoreStep(kind Kind, backend string) Command {
+	return Command{Kind: kind, Backend: backend, SystemID: 7, Timeline: 3}
+}
+
+func TestRestoreRefusals(t *testing.T) {
+	begin, accept := restoreStep(KindBeginRestore, "a"), restoreStep(KindAcceptRestore, "a")
+	for _, c := range []struct {
+		before  []Command
+		command Command
+		want    string
+	}{
+		{nil, restoreStep(KindBeginRestore, "b"), "the primary is a"},
+		{[]Command{{Kind: KindBegin, Backend: "a", Operation: Switchover, Target: "b"}}, begin, "switchover is under way"},
+		{[]Command{begin}, restoreStep(KindBeginRestore, "b"), "under way on a"},
+		{[]Command{begin}, restoreStep(KindCancelRestore, "b"), "under way on a"},
+		{[]Command{begin}, restoreStep(KindAdoptPrimary, "a"), "under way on a"},
+		{[]Command{begin}, Command{Kind: KindBegin, Backend: "a", Operation: Failover}, "under way on a"},
+		{[]Command{begin}, Command{Kind: KindAcceptRestore, Backend: "a", SystemID: 7, Timeline: 2}, "after timeline 2"},
+		{[]Command{begin}, Command{Kind: KindAcceptRestore, Backend: "a", SystemID: 8, Timeline: 3}, "of system 7"},
+		{[]Command{begin, accept}, restoreStep(KindDiscardRestore, "a"), "no restore"},
+	} {
+		s := beforeRestore(t, c.before...)
+		c.command.Expect = s.Epoch
+		if _, err := Apply(s, c.command); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("after %v, Apply(%v) = %v, want %q", c.before, c.command, err, c.want)
+		}
+	}
+}
+
+func TestRestoreEnds(t *testing.T) {
+	begin, down := restoreStep(KindBeginRestore, "a"), Command{Kind: KindSetStatus, Backend: "a", Status: StatusDown}
+	for want, commands := range map[string][]Command{
+		"waiting recovering! recovering! starts a": {begin, restoreStep(KindAcceptRestore, "a")},
+		"waiting waiting down starts a":            {begin, restoreStep(KindCancelRestore, "a")},
+		"detached! waiting down":                   {begin, {Kind: KindCancelRestore, Backend: "a", Forced: true}},
+		"detached! waiting recovering! starts b":   {down, restoreStep(KindBeginRestore, "b"), restoreStep(KindAcceptRestore, "b")},
+		"down waiting down":                        {down, restoreStep(KindBeginRestore, "b"), restoreStep(KindCancelRestore, "b")},
+	} {
+		s := beforeRestore(t, commands...)
+		var words []string
+		for _, b := range s.Backends {
+			words = append(words, b.Status.String()+map[bool]string{true: "!"}[b.Rebuild])
+		}
+		if s.Operation != nil {
+			words = append(words, "starts", s.Operation.Old)
+		}
+		if got := strings.Join(words, " "); got != want || s.Restore != nil {
+			t.Errorf("%v result in %q and the restore %v, want %q and none", commands, got, s.Restore, want)
+		}
+	}
+}
+
+func TestHistoryShowsTheLossOfARestore(t *testing.T) {
+	s := beforeRestore(t, restoreStep(KindBeginRestore, "a"), restoreStep(KindAcceptRestore, "a"), restoreStep(KindAdoptPrimary, "a"))
+	if got := s.Changes[0]; got.Lost != nil || got.UnknownCause == nil {
+		t.Errorf("the change is %+v, want an unknown loss", got)
+	}
+}

@@ -1,0 +1,107 @@
+package packages
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+)
+
+// exampleTarget is the recovery target in the manual.
+const exampleTarget = "2026-12-22 14:05:00+00"
+
+// now returns a recovery target between the commits so far and the next one.
+func (l *life) now() string {
+	return strings.TrimSpace(l.mustAsk(l.auditor(l.primary), "SET timezone = UTC; SELECT clock_timestamp()"))
+}
+
+// mustSay runs commands on a host, and fails unless their output has the given text.
+func (l *life) mustSay(name, commands, want string) {
+	l.t.Helper()
+	if got := l.sh(name, commands); !strings.Contains(got, want) {
+		l.t.Fatalf("%s: %s prints\n%swant %q", name, commands, got, want)
+	}
+}
+
+// restore follows the manual's procedure with pgproxy restore. It cancels one restore. The next one tries a wrong time
+// and then the right one, with a power cut in between. Without an archive, each attempt returns to a base backup.
+func (l *life) restore() {
+	p, host := readProcedure(l.t, "backups.md", "Point-in-time recovery"), l.primary
+	confirmed := func(number int) string { return strings.TrimSpace(p.step(number)) + " --yes" }
+	attempt := func(target string, rows int) {
+		l.sh(host, confirmed(1))
+		if restore := p.step(2, exampleTarget, target, "-u postgres", "-u "+l.owner); l.has("pgbackrest") {
+			l.sh(host, restore)
+		} else {
+			l.sh(host, "unpack_backup '"+target+"'")
+		}
+		if out := l.sh(host, p.step(3)); !l.archives() {
+			rows = l.want.changes
+		} else if !strings.Contains(out, "the last replayed commit was at") {
+			l.t.Fatalf("the attempt prints\n%swant the time of the last commit", out)
+		}
+		l.mustSay(host, "pgproxy server psql -d app -Atc 'SELECT pg_is_in_recovery(), count(*) FROM log'", fmt.Sprintf("t|%d\n", rows))
+	}
+	early, earlyRows := l.now(), l.want.changes
+	l.changeData(virtualIP + ":9999")
+	if !l.archives() {
+		l.takeBackup()
+	}
+	l.mustSay(l.standbys()[0], "! "+confirmed(1), "the primary is "+host)
+	attempt(early, earlyRows)
+	l.mustSay(l.standbys()[0], "! pgproxy status", "a restore keeps all clients out")
+	l.sh(host, "pgproxy restore cancel --yes")
+	l.onEach("has a clean status", l.checkStatus)
+	l.onEach("has the data", l.checkData)
+	if got := l.timeline(); got != l.want.timeline {
+		l.t.Fatalf("the timeline is %s after the cancellation, want %s", got, l.want.timeline)
+	}
+
+	right := l.now()
+	l.mustAsk(l.application(virtualIP+":9999"), "DROP TABLE log") // Only the command archives this commit.
+	attempt(early, earlyRows)
+	l.powerCut()
+	l.until("the restore can continue", func() error { return l.succeeds(host, confirmed(1)+" --dry-run") })
+	attempt(right, l.want.changes)
+	l.sh(host, confirmed(4)+"; "+confirmed(4))
+	l.check()
+	l.sh(host, "ls $DATA.pgproxy-before-*/PG_VERSION; "+confirmed(5)+"; ! ls -d $DATA.pgproxy-before-*")
+	// No new backup follows, so restoreElsewhere needs every timeline from the archive.
+	l.failover()
+	l.want.effects = nil
+}
+
+// TestMajorBackupFromBefore returns to a backup of the old version after a finished upgrade.
+func TestMajorBackupFromBefore(t *testing.T) {
+	pgtest.Long(t)
+	newDeb(t)
+	l := newLife(t, draw{"debian", "three-hosts", "pgbackrest", "locale-c", "to-18", "link-standby"})
+	defer l.reportFailure()
+	l.firstServer()
+	l.initAndJoin()
+	l.check()
+	old, target := l.layout, l.now()
+	label := strings.TrimSpace(l.sh("h1", "readlink /nfs/pgbackrest/backup/main/latest"))
+	l.mustAsk(l.application(virtualIP+":9999"), "DROP TABLE log")
+	l.do("major-upgrade", (*life).majorUpgrade)
+	l.do("finish", (*life).finish)
+
+	byHand, back := readProcedure(t, "backups.md", "Recovery by hand"), readProcedure(t, "backups.md", "A backup from before a major upgrade")
+	restore := strings.TrimSpace(byHand.step(3, exampleTarget, target)) + " " + back.step(5, "20261222-020000F", label)
+	l.sh("h1", "pgproxy restore begin --yes; "+restore)
+	for _, command := range []string{"restore try", "server start"} {
+		l.mustSay("h1", "! pgproxy "+command, "has data of PostgreSQL 15, but this host runs PostgreSQL 18")
+	}
+	l.sh("h1", "pgproxy restore cancel --yes")
+	l.onEach("has a clean status", l.checkStatus)
+
+	l.everywhere(byHand.step(1))
+	l.everywhere(byHand.step(2) + back.step(3) + back.step(4))
+	l.layout = old
+	l.sh("h1", restore)
+	l.foundAgain(byHand)
+	l.sh("h1", back.step(6)+"take_backup")
+	l.everywhere(strings.TrimSpace(back.step(7)) + " --yes")
+	l.check()
+}
