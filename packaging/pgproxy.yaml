@@ -1,6 +1,6 @@
 # nfpm configuration for the package pgproxy. scripts/package.sh stages the files.
 #
-# The package contains no configuration file, because no default would be right. The service can start after the operator
+# The package contains no pgproxy.yaml, because no default would be right. The service can start after the operator
 # has written /etc/pgproxy/pgproxy.yaml, and upgrades never prompt about a modified file.
 #
 # The package creates no user. The service runs as postgres, which PostgreSQL's packages create, or as the user that
@@ -27,6 +27,7 @@ contents:
   - {src: bin/pgproxy-pcp, dst: /usr/bin/pgproxy-pcp, file_info: {mode: 0755}}
   - {src: pgproxy.service, dst: /usr/lib/systemd/system/pgproxy.service, file_info: {mode: 0644}}
   - {src: pgproxy-disk.service, dst: /usr/lib/systemd/system/pgproxy-disk.service, file_info: {mode: 0644}}
+  - {src: needrestart.conf, dst: /etc/needrestart/conf.d/pgproxy.conf, type: config|noreplace, file_info: {mode: 0644}}
   # This directory holds pgproxy.yaml and the secret files, which belong to the service's user and have mode 0600.
   # The directory belongs to root, because pgproxy-disk rejects a file that other users could replace.
   - {dst: /etc/pgproxy, type: dir, file_info: {mode: 0755}}

@@ -9,7 +9,7 @@ if [ "$1" = purge ]; then
 	done
 	# pgproxy init and join have written these drop-ins.
 	for file in /etc/systemd/system/pgproxy.service.d/pg_hba.conf /etc/systemd/system/postgresql.service.d/pgproxy.conf \
-		/etc/systemd/system/*.service.d/zz-pgproxy.conf; do
+		/etc/systemd/system/*.service.d/zz-pgproxy*.conf; do
 		rm -f "$file"
 		rmdir "${file%/*}" 2>/dev/null || true
 	done

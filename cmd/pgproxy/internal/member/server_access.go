@@ -92,6 +92,9 @@ func EarlierSetUp(c *configs.Config, path string) string {
 		if unit := unguardedUnit("/", c.Agent.DataDirectory); unit != "" {
 			open = append(open, "pgproxy has not turned off systemd's restarts of "+unit)
 		}
+		if c.Agent.Storage == nil {
+			open = append(open, bootRisks("/", c.Agent.DataDirectory, serverConfigFile(c.Agent))...)
+		}
 	}
 	return strings.Join(open, ", and ")
 }

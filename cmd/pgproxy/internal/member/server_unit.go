@@ -4,10 +4,12 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/volumes"
 )
 
 // NoRestartFile returns the path of the drop-in with which pgproxy init and join keep systemd from restarting a unit.
@@ -36,11 +38,34 @@ func ServerUnit(root, dataDirectory string) string {
 	return ""
 }
 
-// unguardedUnit is like ServerUnit, but returns "" if the unit has its NoRestartFile.
+// unguardedUnit is like ServerUnit, but returns "" if the unit has its NoRestartFile, or may have it in a
+// directory that the service cannot enter.
 func unguardedUnit(root, dataDirectory string) string {
 	unit := ServerUnit(root, dataDirectory)
-	if _, err := os.Stat(filepath.Join(root, NoRestartFile(unit))); err == nil {
+	if _, err := os.Stat(filepath.Join(root, NoRestartFile(unit))); !os.IsNotExist(err) {
 		return ""
 	}
 	return unit
+}
+
+// AutoStart matches the line of Debian's start.conf with which a boot or a package update starts the server.
+var AutoStart = regexp.MustCompile(`(?m)^[ \t]*auto\b`)
+
+// VolumesFile is the drop-in with which pgproxy init and join order the service after the server's volumes.
+const VolumesFile = "/etc/systemd/system/pgproxy.service.d/zz-pgproxy-volumes.conf"
+
+// bootRisks describes what would go wrong for a server at the next boot or shutdown. root is "/" except in tests.
+func bootRisks(root, dataDirectory, configFile string) (all []string) {
+	startFile := filepath.Join(filepath.Dir(configFile), "start.conf")
+	if text, _ := os.ReadFile(startFile); AutoStart.Match(text) { // Only Debian has the file.
+		all = append(all, startFile+" lets the host start the server")
+	}
+	ordered, _ := os.ReadFile(filepath.Join(root, VolumesFile)) // A missing file orders nothing.
+	found, _ := volumes.Of(root, dataDirectory, configFile)     // The agent reports the error.
+	for _, v := range found {
+		if v.Mounted && v.Late && !slices.Contains(strings.Fields(string(ordered)), "After="+v.Unit()) {
+			all = append(all, "systemd may unmount "+v.Path+" before the server has stopped")
+		}
+	}
+	return all
 }

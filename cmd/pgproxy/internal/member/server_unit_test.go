@@ -1,8 +1,10 @@
 package member
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -31,6 +33,28 @@ func TestUnguardedUnit(t *testing.T) {
 		}
 		if got := unguardedUnit(root, filepath.Join(root, "data")); got != c.want {
 			t.Errorf("unguardedUnit in %q with a drop-in for %s = %q, want %q", c.groups, c.guarded, got, c.want)
+		}
+	}
+}
+
+func TestBootRisks(t *testing.T) {
+	for _, c := range []struct{ start, options, dropIn, want string }{
+		{"# auto\nmanual", "defaults", "", ""},
+		{"auto", "defaults", "", "/start.conf lets the host start the server"},
+		{"manual", "nofail", "After=other.mount", "systemd may unmount /volume before the server has stopped"},
+		{"manual", "nofail", "After=volume.mount", ""},
+	} {
+		root := t.TempDir()
+		for name, text := range map[string]string{
+			"start.conf": c.start, VolumesFile: c.dropIn, "etc/fstab": "/dev/b /volume xfs " + c.options, "proc/self/mountinfo": "2 1 8:2 / /volume rw",
+		} {
+			path := filepath.Join(root, name)
+			if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := strings.TrimPrefix(strings.Join(bootRisks(root, "/volume/data", root+"/postgresql.conf"), ", "), root); got != c.want {
+			t.Errorf("bootRisks with %q = %q, want %q", c, got, c.want)
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 )
 
-// packaging/postremove.sh removes these files too, and each member.NoRestartFile.
+// packaging/postremove.sh removes these files too, as well as member.VolumesFile and each member.NoRestartFile.
 const (
 	serviceDropIn    = "/etc/systemd/system/pgproxy.service.d/pg_hba.conf"
 	layoutDropInFile = "/etc/systemd/system/pgproxy.service.d/zz-pgproxy.conf"
@@ -89,21 +89,50 @@ func (s *Server) layoutDropIn() dropIn {
 	return dropIn{layoutDropInFile, text, "make pgproxy.service " + strings.Join(purposes, ", and ")}
 }
 
+// volumesDropIn returns the drop-in that orders pgproxy.service after the server's volumes. Its purpose is "" if none
+// is needed. With RequiresMountsFor, an absent volume would also take the member's vote and its clients away.
+func (s *Server) volumesDropIn() dropIn {
+	var paths []string
+	text := "# Written by pgproxy. These volumes hold the files of this host's PostgreSQL server.\n[Unit]\n"
+	for _, v := range s.volumes {
+		// The server's user chooses the paths, so the file names only what root has both declared and mounted.
+		if v.Declared && v.Mounted {
+			text, paths = text+"Wants="+v.Unit()+"\nAfter="+v.Unit()+"\n", append(paths, v.Path)
+		}
+	}
+	if len(paths) == 0 {
+		return dropIn{}
+	}
+	return dropIn{member.VolumesFile, text, "order pgproxy.service after the mount of " + strings.Join(paths, " and ")}
+}
+
 // unitWord quotes a value for a unit file.
 func unitWord(value string) string { return strconv.Quote(strings.ReplaceAll(value, "%", "%%")) }
 
 // A dropIn is a file that changes a systemd unit.
 type dropIn struct{ path, text, purpose string }
 
-func (d dropIn) installed() bool { return readText(d.path) == d.text }
+// installed reports whether the file is current, and the service can check that. Releases before 1.3.0 applied root's
+// umask to the directory.
+func (d dropIn) installed() bool {
+	dir, err := os.Stat(filepath.Dir(d.path))
+	return err == nil && dir.Mode()&0o001 != 0 && readText(d.path) == d.text
+}
+
+func (d dropIn) install() error {
+	dir := filepath.Dir(d.path)
+	return errors.Join(os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755), WriteFile(d.path, []byte(d.text), Owner{}, 0o644))
+}
 
 // dropIns returns the files that HandOver writes.
 func (s *Server) dropIns(hbaFile string) (all []dropIn) {
 	for _, unit := range s.units() {
 		all = append(all, dropIn{member.NoRestartFile(unit), s.noRestart(), "keep systemd from restarting " + unit})
 	}
-	if d := s.layoutDropIn(); d.purpose != "" {
-		all = append(all, d)
+	for _, d := range []dropIn{s.layoutDropIn(), s.volumesDropIn()} {
+		if d.purpose != "" {
+			all = append(all, d)
+		}
 	}
 	if dirs := writableDirectories(s.DataDirectory, hbaFile); len(dirs) > 0 {
 		text := "# Written by pgproxy. The agent edits pg_hba.conf, and rebuilds the data directory.\n[Service]\n"
@@ -133,7 +162,7 @@ func (s *Server) HandOver(hbaFile string) Step {
 	disable := step.Do
 	step.Do = func(ctx context.Context) error {
 		for _, f := range files {
-			if err := errors.Join(os.MkdirAll(filepath.Dir(f.path), 0o755), WriteFile(f.path, []byte(f.text), Owner{}, 0o644)); err != nil {
+			if err := f.install(); err != nil {
 				return err
 			}
 		}
@@ -147,7 +176,7 @@ func (s *Server) HandOver(hbaFile string) Step {
 
 // removeDropIns removes the files that HandOver has written.
 func removeDropIns(ctx context.Context) error {
-	for _, path := range append(glob("/", member.NoRestartFile("*")), serviceDropIn, layoutDropInFile, reloadDropIn) {
+	for _, path := range append(glob("/", member.NoRestartFile("*")), serviceDropIn, layoutDropInFile, member.VolumesFile, reloadDropIn) {
 		if err := ignoreMissing(os.Remove(path)); err != nil {
 			return err
 		}

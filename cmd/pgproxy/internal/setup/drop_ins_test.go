@@ -5,6 +5,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/internal/volumes"
 )
 
 func TestWritableDirectories(t *testing.T) {
@@ -54,9 +57,26 @@ func TestHandOverDisablesOwnUnit(t *testing.T) {
 }
 
 func TestRestartAdvice(t *testing.T) {
-	for path, want := range map[string]bool{serviceDropIn: true, layoutDropInFile: true, reloadDropIn: false} {
+	for path, want := range map[string]bool{serviceDropIn: true, layoutDropInFile: true, reloadDropIn: false, member.VolumesFile: false} {
 		if got := restartAdvice([]dropIn{{path: path, text: "new"}}); strings.Contains(got, "systemctl restart pgproxy") != want {
 			t.Errorf("restartAdvice for %s = %q, want advice: %t", path, got, want)
+		}
+	}
+}
+
+func TestVolumesDropIn(t *testing.T) {
+	s := &Server{volumes: volumes.List{{Path: "/by/hand", Mounted: true}, {Path: "/spare", Declared: true}, {Path: "/srv/pg-wal", Mounted: true, Declared: true}}}
+	if got, want := s.volumesDropIn().text, "[Unit]\nWants=srv-pg\\x2dwal.mount\nAfter=srv-pg\\x2dwal.mount\n"; !strings.HasSuffix(got, want) {
+		t.Errorf("volumesDropIn = %q, want it to end with %q", got, want)
+	}
+}
+
+func TestDropInInClosedDirectory(t *testing.T) {
+	dir := hostWith(t, map[string]string{"a.conf": "text"})
+	for mode, want := range map[os.FileMode]bool{0o750: false, 0o755: true} {
+		err := os.Chmod(dir, mode)
+		if got := (dropIn{path: dir + "/a.conf", text: "text"}).installed(); err != nil || got != want {
+			t.Errorf("installed in a directory with mode %o = %t (%v), want %t", mode, got, err, want)
 		}
 	}
 }

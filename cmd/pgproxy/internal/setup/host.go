@@ -44,10 +44,13 @@ func checkHost() error {
 
 // Lock calls checkHost, and keeps a second init, join, leave or restore from running at the same time. Call it before
 // inspecting the host. The lock also ends with the process.
+//
+// Lock also sets the umask, because the service must be able to read what these commands and their programs create.
 func Lock() (unlock func(), err error) {
 	if err := checkHost(); err != nil {
 		return nil, err
 	}
+	syscall.Umask(0o022)
 	f, err := os.OpenFile(lockFile, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err

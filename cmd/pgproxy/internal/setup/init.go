@@ -117,7 +117,7 @@ func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft
 	if err := checkNotOnDRBD(server.DataDirectory); err != nil {
 		return Plan{}, err
 	}
-	if err := errors.Join(c.Server.checkManagers(ctx), server.checkPrograms(), member.CheckFenceAgents(d.cfg),
+	if err := errors.Join(c.Server.checkManagers(ctx), server.checkPrograms(), server.checkVolumes(), member.CheckFenceAgents(d.cfg),
 		checkNoMember(), host.checkFree(ctx, d.cfg), checkOwnPrimary(server)); err != nil {
 		return Plan{}, err
 	}

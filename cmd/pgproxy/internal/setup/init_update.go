@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -62,7 +61,8 @@ func (c *Update) Run(ctx context.Context) error {
 		if plan, err = updatePlan(ctx, a); err != nil {
 			return err
 		}
-	case byInit && cfg.Failover.Mode == failover.ModeManaged && slices.ContainsFunc(s.dropIns(a.file), func(d dropIn) bool { return !d.installed() }):
+	case byInit && cfg.Failover.Mode == failover.ModeManaged &&
+		(s.startsAutomatically() || slices.ContainsFunc(s.dropIns(a.file), func(d dropIn) bool { return !d.installed() })):
 		plan.Heading = "pgproxy init --update will change the systemd units of " + cfg.Name + ". It restarts nothing."
 		plan.Add(s.HandOver(a.file))
 		restart = restartAdvice(s.dropIns(a.file))
@@ -83,9 +83,11 @@ func (c *Update) Run(ctx context.Context) error {
 	return nil
 }
 
-// restartAdvice returns a line for the operator if one of the drop-ins is going to change pgproxy's own service.
+// restartAdvice returns a line for the operator if one of the drop-ins is going to change how pgproxy's process runs.
 func restartAdvice(all []dropIn) string {
-	if slices.ContainsFunc(all, func(d dropIn) bool { return filepath.Dir(d.path) == filepath.Dir(serviceDropIn) && !d.installed() }) {
+	if slices.ContainsFunc(all, func(d dropIn) bool {
+		return (d.path == serviceDropIn || d.path == layoutDropInFile) && readText(d.path) != d.text
+	}) {
 		return "The changes to pgproxy.service apply only after its next start. Run this on one host at a time: sudo systemctl restart pgproxy\n"
 	}
 	return ""

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -265,6 +266,9 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 		if err := checkEditable(ctx, j.server, file); err != nil {
 			return nil, nil, err
 		}
+	}
+	if err := errors.Join(j.server.findVolumes(slices.Collect(maps.Keys(p.Needs.Tablespaces))...), j.server.checkVolumes()); err != nil {
+		return nil, nil, err
 	}
 	if j.progress.Adopted {
 		j.adopted, err = j.inspectStandby(ctx, p)

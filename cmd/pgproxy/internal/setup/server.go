@@ -8,14 +8,15 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 	"github.com/pgproxy/pgproxy/internal/shellquote"
+	"github.com/pgproxy/pgproxy/internal/volumes"
 )
 
 // A Server describes the layout of PostgreSQL on this host: that of Debian, PGDG or Red Hat, or of an own build. Only
@@ -34,10 +35,11 @@ type Server struct {
 	Owner           Owner  // the IDs of User
 	Superuser       string // role with which User logs in through the socket
 
-	otherUnits []string   // further units that could start the server
-	runtime    []string   // RuntimeDirectory of Unit
-	usual      usualStart // applies to a start without a unit
-	sockets    []string   // unix_socket_directories in the configuration files
+	otherUnits []string     // further units that could start the server
+	runtime    []string     // RuntimeDirectory of Unit
+	usual      usualStart   // applies to a start without a unit
+	sockets    []string     // unix_socket_directories in the configuration files
+	volumes    volumes.List // empty on a DRBD disk, which only pgproxy may mount
 }
 
 // A usualStart is the environment and the options that the agent has recorded for the server.
@@ -141,6 +143,9 @@ func (s *Server) stop(ctx context.Context) error {
 
 // Start starts the server if it is not running, and waits until it accepts connections.
 func (s *Server) Start(ctx context.Context) (err error) {
+	if err := s.checkVolumes(); err != nil && !s.Running(ctx) {
+		return err
+	}
 	switch {
 	case s.Unit != "" && !s.Running(ctx):
 		// The unit can be active although its server has stopped.
@@ -152,6 +157,17 @@ func (s *Server) Start(ctx context.Context) (err error) {
 		return err
 	}
 	return s.awaitLogin(ctx)
+}
+
+// findVolumes finds the volumes of the server's files, and those of further directories.
+func (s *Server) findVolumes(others ...string) (err error) {
+	s.volumes, err = volumes.Of("/", s.DataDirectory, append(others, s.ConfigFile)...)
+	return err
+}
+
+// checkVolumes returns an error if one of the server's volumes is not mounted.
+func (s *Server) checkVolumes() error {
+	return s.volumes.Check(filepath.Join(StateDirectory, "agent", volumes.RecordFile))
 }
 
 // startOptions returns the options of a server that starts without a unit. They include the port and the socket
@@ -204,7 +220,10 @@ func (s *Server) awaitLogin(ctx context.Context) error {
 	return fmt.Errorf("PostgreSQL is %w; see %s", err, s.startLog())
 }
 
-var autoStart = regexp.MustCompile(`(?m)^[ \t]*auto\b`)
+// startsAutomatically reports whether Debian starts the server at boot and after a package update.
+func (s *Server) startsAutomatically() bool {
+	return s.StartFile != "" && (!exists(s.StartFile) || member.AutoStart.MatchString(readText(s.StartFile)))
+}
 
 // DisableAtBoot returns the step that keeps the operating system from starting the server. A former primary
 // would otherwise accept writes until pgproxy stops it.
@@ -238,5 +257,5 @@ func (s *Server) setManualStart() error {
 	if _, err := os.Stat(s.StartFile); os.IsNotExist(err) { // Debian treats a missing file as auto.
 		return WriteFile(s.StartFile, []byte("manual\n"), s.Owner, 0o644)
 	}
-	return EditFile(s.StartFile, func(old string) string { return autoStart.ReplaceAllString(old, "manual") })
+	return EditFile(s.StartFile, func(old string) string { return member.AutoStart.ReplaceAllString(old, "manual") })
 }

@@ -67,7 +67,7 @@ func FindServer(ctx context.Context, f ServerFlags) (*Server, error) {
 	if s.Superuser = f.Superuser; s.Superuser == "" {
 		s.findSuperuser(ctx)
 	}
-	return s, nil
+	return s, s.findVolumes()
 }
 
 // ConfiguredServer returns the server of a host that has been set up. cfg must have the section agent.
@@ -79,6 +79,9 @@ func ConfiguredServer(ctx context.Context, cfg *configs.Config) (*Server, error)
 	s, err := FindServer(ctx, ServerFlags{DataDirectory: a.DataDirectory, ConfigFile: a.ConfigFile, BinDirectory: a.BinDirectory, User: user, Superuser: superuserIn(a.Connect, serviceUser(ctx))})
 	if err != nil {
 		return nil, err
+	}
+	if a.Storage != nil {
+		s.volumes = nil
 	}
 	if host := libpq.Value(a.Connect, "host"); filepath.IsAbs(host) {
 		s.SocketDirectory = host

@@ -235,7 +235,7 @@ func (c *PrepareUpgrade) steps(h upgradeHost, old *Server, p *pgupgrade.Plan) (s
 			return h.owner.As(func() error { return os.Remove(p.New.Data) })
 		}})
 	}
-	if old.StartFile != "" && (!exists(old.StartFile) || autoStart.MatchString(readText(old.StartFile))) {
+	if old.startsAutomatically() {
 		steps = append(steps, old.DisableAtBoot())
 	}
 	step := Step{Title: "Copy " + from + " to " + to, Details: []string{"the programs are in " + p.New.Bin, "the data will be in " + p.New.Data}}
