@@ -31,6 +31,8 @@ type Host struct {
 	Witness bool   `json:"witness,omitempty"`
 	// KeepsHBABlock is true if the host's release maintains pgproxy's block in pg_hba.conf.
 	KeepsHBABlock bool `json:"keeps_hba_block,omitempty"`
+	// Dial lists addresses of the host to which the member should try to connect, instead of describing its servers.
+	Dial []string `json:"dial,omitempty"`
 }
 
 // NewHostKey returns a random value for Host.Key.
@@ -89,9 +91,14 @@ type Preview struct {
 	// cluster without sites.
 	Sites    map[string]string `json:"sites,omitempty"`
 	VIPSites map[string]string `json:"vip_sites,omitempty"`
-	// Lease and Heartbeat are the values of watchdog.lease and watchdog.heartbeat.
-	Lease     time.Duration `json:"lease,omitempty"`
-	Heartbeat time.Duration `json:"heartbeat,omitempty"`
+	// Lease, Heartbeat and LeaderLease are the values of those keys in the section watchdog.
+	Lease       time.Duration `json:"lease,omitempty"`
+	Heartbeat   time.Duration `json:"heartbeat,omitempty"`
+	LeaderLease time.Duration `json:"leader_lease,omitempty"`
+	// ClientPorts lists the ports on which Member accepts clients from other hosts.
+	ClientPorts []string `json:"client_ports,omitempty"`
+	// Dialed has the error of the connection to each address of Host.Dial, or "" if that has succeeded.
+	Dialed map[string]string `json:"dialed,omitempty"`
 }
 
 // Member is a member of the cluster.

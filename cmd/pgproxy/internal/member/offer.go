@@ -27,6 +27,10 @@ const postgresVerb = "postgres configuration"
 
 // offer adds the configuration of this member and of the primary to the offer for a joining host.
 func (m *member) offer(ctx context.Context, h invite.Host, o *invite.Offer) error {
+	if len(h.Dial) > 0 {
+		o.Dialed = invite.Dial(ctx, h.Dial)
+		return nil
+	}
 	if m.reloader == nil {
 		return errors.New("this member has no configuration file")
 	}
@@ -86,7 +90,12 @@ func (m *member) offerPlace(p *invite.Preview) {
 	}
 	s := m.main.watchdog.State()
 	p.Sites, p.VIPSites = s.Sites, map[string]string{}
-	p.Lease, p.Heartbeat = m.cfg.Watchdog.Lease, m.cfg.Watchdog.Heartbeat
+	p.Lease, p.Heartbeat, p.LeaderLease = m.cfg.Watchdog.Lease, m.cfg.Watchdog.Heartbeat, m.cfg.Watchdog.LeaderLease
+	for _, address := range []string{c.Listen.Address, c.Listen.ReadOnly} {
+		if host, port, err := net.SplitHostPort(address); err == nil && host != "localhost" && !net.ParseIP(host).IsLoopback() {
+			p.ClientPorts = append(p.ClientPorts, port)
+		}
+	}
 	for _, a := range s.Addresses {
 		if site := s.MemberSite(a.Holder); site != "" {
 			p.VIPSites[a.Address] = site

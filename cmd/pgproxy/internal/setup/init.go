@@ -121,6 +121,10 @@ func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft
 		checkNoMember(), host.checkFree(ctx, d.cfg), checkOwnPrimary(server)); err != nil {
 		return Plan{}, err
 	}
+	addressNotes, err := host.checkAddresses(d.cfg)
+	if err != nil {
+		return Plan{}, err
+	}
 	if err := c.ensureRunning(ctx, server); err != nil {
 		return Plan{}, err
 	}
@@ -154,7 +158,7 @@ func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft
 		return Plan{}, err
 	}
 	write := c.configStep(server.Owner, config, d.given.mode)
-	write.Details = append(write.Details, warnings...)
+	write.Details = slices.Concat(write.Details, warnings, addressNotes)
 	if d.cfg.Failover.Synchronous == "strict" {
 		write.Details = append(write.Details, "WARNING: with failover.synchronous: strict, all commits wait until a standby has joined")
 	}

@@ -161,6 +161,25 @@ func listAddresses(networks []network) string {
 	return cmp.Or(strings.Join(all, ", "), "there are none")
 }
 
+// checkAddresses checks that this host's addresses will still work after a reboot. It returns notes for the plan.
+func (h firstHost) checkAddresses(cfg *configs.Config) ([]string, error) {
+	l, err := localLifetimes()
+	if err != nil {
+		return nil, err
+	}
+	// No other host is known yet, so any neighbor stands for them.
+	if err := l.checkOutgoing(net.JoinHostPort(h.address.Next().String(), "5432"), sourceFor); err != nil {
+		return nil, err
+	}
+	var own []netip.Addr
+	for _, host := range append(ownHosts(cfg), hostOf(ownBackend(cfg).ReplicationAddress)) {
+		if ip, err := netip.ParseAddr(host); err == nil {
+			own = append(own, ip)
+		}
+	}
+	return l.check(own...)
+}
+
 // checkFree returns an error if the service could not open its ports, or would take an address that is in use.
 func (h firstHost) checkFree(ctx context.Context, cfg *configs.Config) error {
 	if len(h.taken) > 0 {

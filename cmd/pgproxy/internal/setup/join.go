@@ -102,6 +102,7 @@ type joining struct {
 	adopted  *adoption // nil unless the local server is a standby already
 	owner    Owner
 	files    delivery
+	warnings []string // shown in the plan, and again at the end
 }
 
 // Run adds this host to the cluster, or continues an interrupted attempt.
@@ -138,6 +139,9 @@ func (c *Join) Run(ctx context.Context) error {
 	c.Printf("\n%s has joined the cluster. To see the cluster, run: sudo pgproxy status\n", c.Role.Name)
 	if j.progress.Survival != "" {
 		c.Printf("%s\n", j.progress.Survival)
+	}
+	for _, warning := range j.warnings {
+		c.Printf("%s\n", warning)
 	}
 	return nil
 }
@@ -181,6 +185,9 @@ func (j *joining) identity() invite.Host {
 func (j *joining) inspectHost(ctx context.Context) (err error) {
 	h := &j.host
 	h.name, h.site, h.witness = j.Role.Name, j.Role.Site, j.Role.Witness
+	if h.lifetimes, err = localLifetimes(); err != nil {
+		return err
+	}
 	if h.networks, err = localNetworks(); err != nil || h.witness {
 		return err
 	}
@@ -239,6 +246,9 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 			return nil, nil, err
 		}
 	}
+	if j.warnings, err = h.checkAddresses(p, sourceFor); err != nil {
+		return nil, nil, err
+	}
 	if err := j.inspectSite(ctx, p); err != nil {
 		return nil, nil, err
 	}
@@ -254,6 +264,11 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 	if notes, err = j.checkLogins(ctx, p); err != nil || j.server == nil {
 		return p, notes, err
 	}
+	closed, err := j.inspectPorts(ctx, p)
+	if err != nil {
+		return nil, nil, err
+	}
+	j.warnings = append(j.warnings, closed...)
 	for _, address := range p.VIPs {
 		if p.VIPSites[address] == h.site && h.deviceFor(vip.Config{Address: address}) == "" {
 			notes = append(notes, "This host is not in the subnet of the virtual IP "+address+", and will never announce it.")
@@ -302,7 +317,7 @@ func (j *joining) preparation(ctx context.Context) (Plan, error) {
 	if j.progress.Survival = survival(p, j.host.name, j.host.witness); j.progress.Survival != "" {
 		notes = append(notes, j.progress.Survival)
 	}
-	plan := Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, j.host.siteNotes(p), notes), "\n")}
+	plan := Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, j.host.siteNotes(p), notes, j.warnings), "\n")}
 	plan.Add(Step{Title: "Use the token to fetch the configuration and the secrets from " + p.Member, Do: j.claim})
 	if j.adopted != nil {
 		steps, err := j.adoptionSteps(ctx, p)

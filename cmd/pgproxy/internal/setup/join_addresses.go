@@ -45,7 +45,10 @@ func (n *newcomer) neighborOf(address string) (own netip.Addr) {
 			own = l.prefix.Addr()
 		}
 	}
-	return own
+	if own == n.address {
+		return own
+	}
+	return n.lifetimes.mostLasting(own, n.networks)
 }
 
 // findAddresses chooses this host's address on each network of the member that has sent p. given is the value of
@@ -61,6 +64,7 @@ func (n *newcomer) findAddresses(given, dialed string, p *invite.Preview, source
 		if n.address, err = source(cmp.Or(theirs.Address, dialed)); err != nil || n.address.IsLoopback() {
 			n.address, err = source(dialed) // The servers may have addresses that only their own hosts can use.
 		}
+		n.address = n.lifetimes.mostLasting(n.address, n.networks)
 	} else if n.address, err = netip.ParseAddr(given); err != nil || !slices.ContainsFunc(n.networks, func(l network) bool { return l.prefix.Addr() == n.address }) {
 		err = fmt.Errorf("--address %s is not an IP address of this host", given)
 	}
@@ -84,7 +88,7 @@ func (n *newcomer) findAddresses(given, dialed string, p *invite.Preview, source
 	if len(n.members) == 0 {
 		n.members = []netip.Addr{n.address}
 	}
-	if from, err := source(theirs.Address); err == nil && given != "" && from != n.address && !from.IsLoopback() && !slices.Contains(n.members, from) {
+	if from, err := source(theirs.Address); err == nil && n.lifetimes[from] != temporary && from != n.address && !from.IsLoopback() && !slices.Contains(n.members, from) {
 		n.members = append(n.members, from) // The servers admit only a member's addresses.
 	}
 	if theirs.ReplicationAddress == "" || n.witness {
@@ -93,5 +97,16 @@ func (n *newcomer) findAddresses(given, dialed string, p *invite.Preview, source
 	if n.replication, err = source(theirs.ReplicationAddress); err != nil {
 		return fmt.Errorf("the cluster has a network for replication, and this host needs an address that reaches it: %w", err)
 	}
+	n.replication = n.lifetimes.mostLasting(n.replication, n.networks)
 	return nil
+}
+
+// checkAddresses checks that the results of findAddresses will still work after a reboot. It returns notes for the plan.
+func (n *newcomer) checkAddresses(p *invite.Preview, source func(string) (netip.Addr, error)) ([]string, error) {
+	if p.HBABlock && !n.witness {
+		if err := n.lifetimes.checkOutgoing(p.PrimaryAddress, source); err != nil {
+			return nil, err
+		}
+	}
+	return n.lifetimes.check(append([]netip.Addr{n.address, n.replication}, n.members...)...)
 }

@@ -26,6 +26,7 @@ type newcomer struct {
 	backend     mapping      // the host's entry in backends; nil for a witness
 	agent       mapping      // the keys of the agent section that describe the local server
 	networks    []network
+	lifetimes   lifetimes
 }
 
 // A network is an address of this host, with the interface that has it.

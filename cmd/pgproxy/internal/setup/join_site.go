@@ -125,7 +125,7 @@ func (n *newcomer) siteNotes(p *invite.Preview) (notes []string) {
 // measure is like roundTrip.
 func checkDistance(ctx context.Context, p *invite.Preview, measure func(context.Context, string, time.Duration) (time.Duration, error)) error {
 	const attempts = 5 // A busy host or a lost packet makes single attempts slow.
-	timers := timing.New(timing.Settings{Heartbeat: p.Heartbeat, Lease: p.Lease})
+	timers := timing.New(timing.Settings{Heartbeat: p.Heartbeat, LeaderLease: p.LeaderLease, Lease: p.Lease})
 	limit := timers.MaxRoundTrip()
 	for _, m := range p.Members {
 		if m.State != string(watchdog.StateLeader) && m.State != string(watchdog.StateFollower) {
@@ -143,6 +143,10 @@ func checkDistance(ctx context.Context, p *invite.Preview, measure func(context.
 		}
 		if len(times) > 0 && slices.Min(times) > limit {
 			best := slices.Min(times).Round(time.Millisecond)
+			if p.LeaderLease != 0 && best > p.LeaderLease/2 {
+				return fmt.Errorf("a round trip to %s takes %v, which is more than half of watchdog.leader_lease (%v); "+
+					"remove that key on every member, and restart them one at a time", m.Name, best, p.LeaderLease)
+			}
 			needed := timers.ForRoundTrip(best)
 			return fmt.Errorf("a round trip to %s takes %v, which is more than a tenth of watchdog.lease (%v) or half of watchdog.heartbeat (%v); "+
 				"set the lease to at least %v and the heartbeat to at least %v on every member, and restart them one at a time",

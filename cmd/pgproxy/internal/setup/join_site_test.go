@@ -104,6 +104,12 @@ func TestCheckDistance(t *testing.T) {
 	}
 }
 
+func TestDistanceWithLeaderLease(t *testing.T) {
+	p := &invite.Preview{Lease: time.Second, Heartbeat: 200 * time.Millisecond, LeaderLease: 50 * time.Millisecond, Members: []invite.Member{{State: "leader"}}}
+	err := checkDistance(t.Context(), p, func(context.Context, string, time.Duration) (time.Duration, error) { return 40 * time.Millisecond, nil })
+	wantError(t, "a round trip of 40 ms", err, "half of watchdog.leader_lease (50ms)")
+}
+
 // TestSourceAtSite checks that the responding member needs only those virtual IPs of the host's site that --vip lacks.
 func TestSourceAtSite(t *testing.T) {
 	const address = "10.78.0.100/24"
