@@ -202,8 +202,7 @@ func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why *ca
 	return since, &cause.Cause{Code: cause.AddressUnreached, Members: names, Member: a.Holder}
 }
 
-// Unreached describes a virtual IP to which a member can no longer connect, although it could earlier with
-// the same holder.
+// Unreached describes a virtual IP to which a member cannot connect.
 type Unreached struct {
 	Address string        `json:"address"`
 	Holder  string        `json:"holder"`

@@ -77,8 +77,13 @@ type Report struct {
 	HBAFault string `json:"hba_fault,omitempty"`
 	// EarlierSetUp describes the risks that an earlier pgproxy init has left on the member's host, or is empty.
 	EarlierSetUp string `json:"earlier_set_up,omitempty"`
-	// Unreached lists the virtual IPs of other members that this member cannot connect to.
+	// Unreached lists the virtual IPs of other members that this member can no longer connect to.
 	Unreached []Unreached `json:"unreached,omitempty"`
+	// NeverReached lists those to which it has not connected since they moved to their holder. No decision uses it.
+	NeverReached []Unreached `json:"never_reached,omitempty"`
+	// OnceReached lists the virtual IPs to which the member has connected on any holder, at ClientPort.
+	OnceReached []string `json:"once_reached,omitempty"`
+	ClientPort  string   `json:"client_port,omitempty"`
 
 	// MemberLinks has the state of the member's link to each address of the other members.
 	MemberLinks []MemberLink `json:"member_links,omitempty"`

@@ -503,9 +503,15 @@ var Kinds = []Kind{
 		Remedy:  "Add a witness or use fencing if that risk is not acceptable.",
 	},
 	{
+		Name: "address_unconfirmed", Severity: Note, Public: unchanged,
+		Text:    "clients may be unable to connect to %s",
+		Meaning: "No member has ever connected to a virtual IP, and its holder has served no client.",
+		Remedy:  "Open the client port on the holder. If its firewall admits only the applications, their first login ends the note.",
+	},
+	{
 		Name: "earlier_init", Severity: Note,
 		Text:    "the set-up by pgproxy init needs an update: %s; run pgproxy init --update on this host (docs/existing-server.md)",
-		Meaning: "An earlier `pgproxy init` has admitted more clients than the server did, offers them no TLS, or has not turned off systemd's restarts of the server.",
+		Meaning: "An earlier `pgproxy init` has admitted more clients than the server did, offers them no TLS, or lets systemd start the server or unmount its volume too early.",
 		Remedy:  "Follow [these steps](existing-server.md#clusters-from-an-earlier-init).",
 	},
 	{

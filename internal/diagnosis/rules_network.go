@@ -27,6 +27,8 @@ func addresses(s *Snapshot) (all []Finding) {
 			f := found(Finding{Kind: "address_unavailable", Since: since.Round(time.Second)}, a.Address+": "+why.String())
 			f.Public = found(f, a.Address+": "+public.Cause(why).String()).Text
 			all = append(all, f)
+		} else if f, ok := s.neverReached(a); ok && why == nil {
+			all = append(all, f)
 		}
 	}
 	return all
@@ -42,6 +44,43 @@ func (s *Snapshot) stranded(a cluster.Address) bool {
 // listed reports whether a reporting member has a virtual IP in its configuration.
 func (s *Snapshot) listed(a cluster.Address) bool {
 	return slices.ContainsFunc(s.reporting(), func(m string) bool { r := s.Reports[m]; return r.Link(a.Address) != nil })
+}
+
+// neverReachedAfter is how long the members try to connect to a new holder before they report it.
+const neverReachedAfter = 10 * time.Second
+
+// neverReached finds that neither a member nor a client has connected to the holder of a virtual IP. That is only a note
+// unless a member has reached an earlier holder, because a firewall may admit only the applications. Members at other
+// sites do not count, because the address may not be routed there.
+func (s *Snapshot) neverReached(a cluster.Address) (Finding, bool) {
+	holder, kind := s.Reports[a.Holder], "address_unconfirmed"
+	if l := holder.Link(a.Address); l == nil || !l.Held || l.Replication {
+		return Finding{}, false
+	}
+	if o := holder.Outcome; o != nil && o.Served > 0 && holder.At.Add(-o.Served).After(a.Since) {
+		return Finding{}, false
+	}
+	var names []string
+	var port string
+	for _, name := range s.reporting() {
+		r := s.Reports[name]
+		if slices.Contains(r.OnceReached, a.Address) {
+			kind = "address_unavailable"
+		}
+		if name == a.Holder || s.State.MemberSite(name) != s.State.MemberSite(a.Holder) {
+			continue
+		}
+		if !slices.ContainsFunc(r.NeverReached, func(u cluster.Unreached) bool {
+			return u.Address == a.Address && u.Holder == a.Holder && u.For >= neverReachedAfter
+		}) {
+			return Finding{}, false
+		}
+		names, port = append(names, name), r.ClientPort
+	}
+	f := found(Finding{Kind: kind, Since: a.Since}, fmt.Sprintf("%s: %s cannot connect to port %s on %s, which has served no client since it took the address; check its firewall",
+		a.Address, strings.Join(names, " and "), port, a.Holder))
+	f.Public = f.Text
+	return f, len(names) > 0
 }
 
 // networkProblemAfter is how long a fault of a link or an interface must last to be a problem.

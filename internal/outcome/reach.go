@@ -2,6 +2,7 @@ package outcome
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -16,8 +17,8 @@ const reachEvery = time.Second
 // failures that the holder cannot see itself, such as a firewall that blocks its port, or a switch port that
 // has a carrier but forwards nothing.
 //
-// A failure counts only after a successful connection to the same holder. A network in which members can
-// never connect to each other's client port therefore raises no alarm, and a cause that affects every holder
+// A failure counts for a move only after a successful connection to the same holder. A network in which members can
+// never connect to each other's client port therefore causes no move, and a cause that affects every holder
 // moves a virtual IP only once.
 type Reach struct {
 	Member string
@@ -27,9 +28,15 @@ type Reach struct {
 
 	mu struct {
 		sync.Mutex
-		// start of the failure; zero if the last attempt succeeded; absent if none ever has
-		failing map[cluster.Address]time.Time
+		holders     map[cluster.Address]attempts
+		onceReached []string
 	}
+}
+
+// attempts describes the connections to a virtual IP on its current holder.
+type attempts struct {
+	reached bool      // an attempt has succeeded
+	failing time.Time // start of the failure; zero if the last attempt succeeded
 }
 
 // Run checks the virtual IPs periodically until ctx is done.
@@ -49,7 +56,7 @@ func (r *Reach) Run(ctx context.Context) error {
 func (r *Reach) check(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, reachEvery)
 	defer cancel()
-	began, next := time.Now(), make(map[cluster.Address]time.Time)
+	began, next := time.Now(), make(map[cluster.Address]attempts)
 	var all sync.WaitGroup
 	for _, a := range r.State().Addresses {
 		if a.Holder == "" || a.Holder == r.Member {
@@ -59,30 +66,35 @@ func (r *Reach) check(ctx context.Context) {
 			err := r.Connect(ctx, a.Address)
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			switch since, reached := r.mu.failing[a]; {
-			case err == nil:
-				next[a] = time.Time{}
-			case reached && since.IsZero():
-				next[a] = began
-			case reached:
-				next[a] = since
+			last := r.mu.holders[a]
+			if err == nil {
+				last = attempts{reached: true}
+				if !slices.Contains(r.mu.onceReached, a.Address) {
+					r.mu.onceReached = append(r.mu.onceReached, a.Address)
+				}
+			} else if last.failing.IsZero() {
+				last.failing = began
 			}
+			next[a] = last
 		})
 	}
 	all.Wait()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.failing = next
+	r.mu.holders = next
 }
 
-// Unreached returns the virtual IPs to which this member can no longer connect.
-func (r *Reach) Unreached() (all []cluster.Unreached) {
+// Report sets Unreached, NeverReached and OnceReached in a member's report.
+func (r *Reach) Report(to *cluster.Report) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for a, since := range r.mu.failing {
-		if !since.IsZero() {
-			all = append(all, cluster.Unreached{Address: a.Address, Holder: a.Holder, For: age(since)})
+	to.OnceReached = slices.Clone(r.mu.onceReached)
+	for a, last := range r.mu.holders {
+		switch u := (cluster.Unreached{Address: a.Address, Holder: a.Holder, For: age(last.failing)}); {
+		case !last.reached:
+			to.NeverReached = append(to.NeverReached, u)
+		case !last.failing.IsZero():
+			to.Unreached = append(to.Unreached, u)
 		}
 	}
-	return all
 }

@@ -34,8 +34,11 @@ func TestReachCountsFailureOnlyAfterSuccessWithSameHolder(t *testing.T) {
 			err = errors.New("timeout")
 		}
 		r.check(t.Context())
-		if got := r.Unreached(); (len(got) > 0) != step.unreached {
-			t.Errorf("step %d: %+v", i, got)
+		var report cluster.Report
+		r.Report(&report)
+		got := [...]bool{len(report.Unreached) > 0, len(report.NeverReached) > 0, len(report.OnceReached) == 1}
+		if want := [...]bool{step.unreached, !step.connects && !step.unreached, i > 0}; got != want {
+			t.Errorf("step %d: Unreached, NeverReached and OnceReached are %v, want %v", i, got, want)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"time"
 
@@ -22,7 +23,9 @@ import (
 
 // completeReport implements host.
 func (m *member) completeReport(r *cluster.Report) {
-	r.Leaving, r.Unreached = m.leaving.Load(), m.reach.Unreached()
+	r.Leaving = m.leaving.Load()
+	m.reach.Report(r)
+	_, r.ClientPort, _ = net.SplitHostPort(m.cfg.Listen.Address) // The configuration has been validated.
 	r.Interfaces, r.Compared = m.interfaces.current(), m.comparedKeys()
 	r.Site = m.running().Site
 	m.reportShared(r)
