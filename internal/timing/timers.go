@@ -97,11 +97,12 @@ func (t Timers) NestedCall() time.Duration { return t.Lease() / 3 }
 func (t Timers) Confirmation() time.Duration { return t.Lease() }
 
 // MaxRoundTrip returns the longest round trip between members that the timers allow. Renewing a lease takes several
-// round trips, and a leader steps down if one takes about a heartbeat.
-func (t Timers) MaxRoundTrip() time.Duration { return min(t.Lease()/10, t.Heartbeat()/2) }
+// round trips, and a leader steps down if one takes about its leader lease.
+func (t Timers) MaxRoundTrip() time.Duration { return min(t.Lease()/10, t.LeaderLease()/2) }
 
 // ForRoundTrip returns timers that are at least as long as t, and suit members with the given round trip.
 func (t Timers) ForRoundTrip(d time.Duration) Timers {
+	t.set.LeaderLease = 0
 	t.set.Heartbeat = max(t.Heartbeat(), 4*d) // A new connection needs three round trips.
 	t.set.Lease = max(t.Lease(), leaseHeartbeats*t.Heartbeat())
 	return t
