@@ -475,7 +475,7 @@ func (a *Agent) saveLayout(s inspection) error {
 		return nil
 	}
 	a.server.UseLayout(&l)
-	return a.server.SaveLayout(l)
+	return errors.Join(a.server.SaveLayout(l), a.server.RecordVolumes())
 }
 
 // hostStartup returns the environment and options with which the agent should start the server in the future.

@@ -36,6 +36,7 @@ type inspection struct {
 	Server
 	files      Files
 	filesErr   error
+	volumeErr  error        // why the visible files may not be those of the server; the agent then runs no step
 	layout     local.Layout // paths and settings of the server; zero unless it responded to the query
 	noReceiver bool         // true for a standby with an empty primary_conninfo and no WAL receiver
 	err        error        // why the inspection is incomplete; nil if it is complete
@@ -99,6 +100,13 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 		s.State, s.err = cluster.ServerUnknown, errors.Join(err, s.filesErr)
 		return s
 	}
+	if pid == 0 && !orphans {
+		if s.volumeErr = a.server.CheckNotHidden(); s.volumeErr != nil {
+			s.State = cluster.ServerUnknown
+			return s
+		}
+		s.volumeErr = a.server.CheckVolumes()
+	}
 	s.pid, s.postmaster = pid, cluster.PostmasterGone
 	a.postmasterPID.Store(int64(pid))
 	switch {
@@ -125,6 +133,8 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	case orphans:
 		// The postmaster was killed, but its children are still running and can still change data.
 		s.State, s.err = cluster.ServerHung, errors.New("the postmaster has exited, but other server processes are still running")
+	case s.volumeErr != nil:
+		s.State, s.StandbySignal = cluster.ServerMissing, false
 	case !disk.Exists(filepath.Join(dir, "PG_VERSION")):
 		s.State = cluster.ServerMissing
 	default:

@@ -362,7 +362,7 @@ func (l *loop) advance(ctx context.Context) {
 		close(done)
 	}
 	l.readyWaiters = nil
-	if l.last.ended.IsZero() || l.last.filesErr != nil {
+	if l.last.ended.IsZero() || l.last.filesErr != nil || l.last.volumeErr != nil {
 		return
 	}
 	if o := v.State.Operation; o != nil && o.Kind.Planned() && o.ID != l.restoreDisabledFor && l.last.connected && l.last.Restores {
@@ -592,7 +592,9 @@ func (l *loop) report() {
 	if l.last.replaced {
 		r.Update = new(cluster.Update)
 	}
-	if r.Trouble == "" {
+	if err := l.last.volumeErr; err != nil {
+		r.Trouble, r.WantsRebuild = err.Error(), ""
+	} else if r.Trouble == "" {
 		r.Trouble = l.last.errorText(r.Recovery != 0 && (!r.Rebuilt || r.Replaying))
 	}
 	if r.Task == cluster.TaskReplay && r.Server == cluster.ServerStandby && l.last.err != nil {

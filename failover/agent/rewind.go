@@ -212,6 +212,7 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 	if err := a.server.RemoveStaleLocks(ctx, a.server.DataDir()); err != nil {
 		return err
 	}
+	a.server.CreateRuntimeDirectories()
 	args := slices.Concat([]string{"--single", "-F", "-D", a.Paths().Data, "-c", "lc_messages=C", "-c", "log_min_messages=warning"}, a.server.ConfigOption(), []string{"template1"})
 	// Single-user mode does not support standby.signal, so remove the file. Recreate it as soon as replay has
 	// begun, so that the server cannot be started as a primary if pgproxy is killed meanwhile.

@@ -67,6 +67,7 @@ var imports = map[string]struct {
 	"proxy/session":                {[]string{"internal/cluster", "internal/pgwire", "lb"}, "package proxy drives the session core, never the reverse"},
 	"internal/certfile":            {[]string{"internal/inputlimit"}, "it only needs to limit the size of the files that it reads"},
 	"internal/pgupgrade":           {nil, "it only runs PostgreSQL's programs, and must not decide for the cluster"},
+	"internal/volumes":             {[]string{"internal/atomicfile"}, "it only reads the tables of mounts, and replaces one file"},
 	"internal/hbablock":            {[]string{"internal/atomicfile", "internal/inputlimit"}, "it only needs to read and replace one file"},
 	"internal/pgconf":              {[]string{"internal/inputlimit"}, "it only needs to limit the files that it reads"},
 	"internal/invite":              {[]string{"internal/inputlimit", "internal/pgconf", "internal/shellquote"}, "both ends of the join protocol use it, and it only needs to read files and to quote a command line"},
@@ -131,7 +132,7 @@ const keepersApart = "a keeper gets what it needs from the agent or from another
 // shared lists small single-purpose packages that any package may import. They import no other package of the
 // module unless the imports table allows it.
 var shared = []string{
-	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/signalsql", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
+	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/signalsql", "internal/sqlquote", "internal/textfile", "internal/unixsocket", "internal/volumes",
 	"internal/claim", "internal/cpulimit", "internal/hbablock", "internal/inputlimit", "internal/invite", "internal/keepalive", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/timing", "internal/version",
 }
 

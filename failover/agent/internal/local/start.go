@@ -78,6 +78,7 @@ func (s *Server) Start(ctx context.Context) error {
 	if err := s.discardConflictSlot(); err != nil {
 		return fmt.Errorf("start server: %w", err)
 	}
+	s.CreateRuntimeDirectories()
 	s.cfg.BeforeStart(ctx)
 	ended, err := s.launch(ctx)
 	if err != nil && ctx.Err() != nil {
@@ -167,7 +168,7 @@ func (s *Server) launch(ctx context.Context) (ended <-chan struct{}, err error) 
 	// The server must outlive ctx and this process, so neither of them ends pg_ctl.
 	cmd := s.Command(context.WithoutCancel(ctx), "pg_ctl", args...)
 	// With a nil Env, the server would inherit the environment of pgproxy.
-	cmd.Env = append([]string{}, host.Environment...)
+	cmd.Env = append([]string{}, withOOMReset(host.Environment)...)
 	if err := run.With(run.NoPrivileges, cmd.Start); err != nil {
 		return nil, fmt.Errorf("run pg_ctl: %w", err)
 	}

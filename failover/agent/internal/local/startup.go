@@ -66,6 +66,15 @@ func (s *Server) ArchiveEnvironment() []string {
 // ownEnvironment returns pgproxy's environment without the variables that the server must not inherit.
 func ownEnvironment() []string { return slices.DeleteFunc(os.Environ(), isPrivateVariable) }
 
+// withOOMReset adds the variable of pgproxy's unit with which the postmaster's children give up its protection from the
+// OOM killer. A server that was first started by hand lacks it. An entry in environment overrides the added one.
+func withOOMReset(environment []string) []string {
+	if file := os.Getenv("PG_OOM_ADJUST_FILE"); file != "" {
+		return append([]string{"PG_OOM_ADJUST_FILE=" + file}, environment...)
+	}
+	return environment
+}
+
 // isPrivateVariable reports whether the environment entry e must not be passed on to the server. Most such
 // variables apply to a single process. PGPASSWORD would override the password file that primary_conninfo
 // names.

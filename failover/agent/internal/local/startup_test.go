@@ -98,3 +98,10 @@ func TestHostOptions(t *testing.T) {
 		}
 	}
 }
+
+func TestOOMReset(t *testing.T) {
+	t.Setenv("PG_OOM_ADJUST_FILE", "/score")
+	if got, want := withOOMReset([]string{"A=b"}), []string{"PG_OOM_ADJUST_FILE=/score", "A=b"}; !slices.Equal(got, want) {
+		t.Errorf("withOOMReset = %q, want %q", got, want)
+	}
+}
