@@ -83,7 +83,9 @@ func TestThreeCommands(t *testing.T) {
 	h4.put(deb)
 	h4.run(install)
 	w := startWriter(t, client)
-	h4.run("sudo " + printedJoins(t, h1.run("sudo pgproxy token"), 1)[0] + " --yes")
+	h4.run("umask 077; sudo " + printedJoins(t, h1.run("sudo pgproxy token"), 1)[0] + " --yes")
+	h4.run("sudo -u postgres cat /etc/systemd/system/" + serverUnit + ".d/zz-pgproxy.conf")
+	h4.run(`perl -e 'do "/etc/needrestart/conf.d/pgproxy.conf"; exit !grep { "pgproxy.service" =~ $_ } keys %{$nrconf{override_rc}}'`)
 	// In a pipe, pgproxy nodes prints notes to standard error, for example while the servers load the new HBA lines.
 	nodes := h4.run("sudo pgproxy nodes 2>notes")
 	t.Logf("the notes after the join: %s", h4.run("cat notes"))

@@ -105,6 +105,10 @@ var provoke = map[string]func(*situation){
 	"gateway_unreachable": func(s *situation) {
 		s.h2.Interfaces = []cluster.InterfaceFault{{Interface: "eth0", Gateways: "10.0.0.1", For: time.Hour}}
 	},
+	"address_unconfirmed": func(s *situation) {
+		s.state.Addresses, s.h2.Links = []cluster.Address{{Address: "10.0.0.9/24", Holder: "h2"}}, []cluster.Link{{Address: "10.0.0.9/24", Held: true}}
+		s.h1.NeverReached = []cluster.Unreached{{Address: "10.0.0.9/24", Holder: "h2", For: time.Hour}}
+	},
 	"link_down": func(s *situation) {
 		s.h2.MemberLinks = []cluster.MemberLink{{To: "h1", Address: "10.0.0.11:9000", State: cluster.LinkDown, For: time.Hour}}
 	},
