@@ -52,6 +52,9 @@ func (r *Restore) Do(ctx context.Context, step func(context.Context) error) erro
 	if r.server, err = FindLocalServer(ctx); err != nil {
 		return err
 	}
+	if err := r.server.checkVolumes(); err != nil && !r.HostIsLost {
+		return err
+	}
 	if r.member, err = LocalMember(); err != nil {
 		return err
 	}

@@ -193,6 +193,14 @@ func (s *Server) startLog() string {
 
 // launch runs pg_ctl start, and does not wait for the server.
 func (s *Server) launch(ctx context.Context, options, log string) error {
+	// After a boot, the run-time directories may still be missing.
+	for _, dir := range append([]string{s.SocketDirectory, settingIn(s.ConfigFile, "stats_temp_directory")}, s.sockets...) {
+		if filepath.IsAbs(dir) && !exists(dir) {
+			if _, err := execute(s.Owner.Command(ctx, "install", "-d", dir)); err != nil {
+				return err
+			}
+		}
+	}
 	cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "pg_ctl"), "start", "-D", s.DataDirectory, "-W", "-o", options, "-l", log)
 	if len(s.usual.Environment) > 0 {
 		cmd.Env = s.usual.Environment
