@@ -85,10 +85,10 @@ func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, *caus
 		return nil, why
 	}
 	if why := p.commitsAtRisk(reported, old); why != "" {
-		return nil, cause.Quote(why)
+		return nil, p.withLossAdvice(why, reported)
 	}
 	if missing := p.unreported(reported, old); missing != nil {
-		return nil, cause.Quote(fmt.Sprintf("acknowledged commits may exist only on %s", strings.Join(missing, ", ")) + lossAdvice(reported))
+		return nil, p.withLossAdvice("acknowledged commits may exist only on "+strings.Join(missing, ", "), reported)
 	}
 	best := slices.MaxFunc(reported, compareCandidates)
 	if lost := p.lostStandbyAhead(best, reported); lost != "" {

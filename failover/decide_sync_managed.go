@@ -256,12 +256,16 @@ func (p *pass) commitsAtRisk(reported []candidate, old string) string {
 	if why == "" || slices.ContainsFunc(reported, func(c candidate) bool { return c.name == old }) || p.standbyHasAllWAL(p.state.Backend(old)) {
 		return ""
 	}
-	return why + lossAdvice(reported)
+	return why
 }
 
-// lossAdvice returns the operator's choices if a lost server may have commits that all candidates lack.
-func lossAdvice(reported []candidate) string {
-	return "; start that server, or give up those commits with pgproxy promote " + slices.MaxFunc(reported, compareCandidates).name + " --accept-loss"
+// withLossAdvice adds the operator's choices to risk, which describes commits that all candidates may lack.
+func (p *pass) withLossAdvice(risk string, reported []candidate) *cause.Cause {
+	c := &cause.Cause{Code: cause.CommitsAtRisk, Quote: risk, Standby: slices.MaxFunc(reported, compareCandidates).name}
+	if p.state.Format < cluster.Release130 { // earlier releases lack the code
+		return cause.Quote(c.String())
+	}
+	return c
 }
 
 // acceptedStandby returns the standby that an operator has chosen with --accept-loss, or "" if there is

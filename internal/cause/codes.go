@@ -72,6 +72,7 @@ const (
 	PrimaryIsBack     Code = "primary_is_back"
 	PrimaryCanRestart Code = "primary_can_restart"
 	PromotionGivenUp  Code = "promotion_given_up"
+	CommitsAtRisk     Code = "commits_at_risk"
 	LostFlushedWAL    Code = "lost_flushed_wal"
 	StandbysDamaged   Code = "standbys_damaged"
 	GivenUpTwice      Code = "given_up_twice"

@@ -26,6 +26,7 @@ var Wording = map[Code]string{
 	StandbyCluster:     "Patroni runs a standby cluster",
 	LostSentWAL:        "it has lost WAL that {standby} received from it",
 	Restored:           "it has lost WAL, so it stays stopped",
+	CommitsAtRisk:      "{quote}; start that server, or give up those commits with pgproxy promote {standby} --accept-loss",
 	LostFlushedWAL:     "{backend} has lost WAL that it had flushed; start {primary}, or give up that WAL with pgproxy promote {standby} --accept-loss",
 	GivenUpTwice:       "two failovers have just been given up; use pgproxy promote NODE, or pgproxy detach {primary} if it has stopped",
 	StandbysDamaged:    "the new WAL of {backend} may have damaged the standbys; save the missing rows from a standby, and then run pgproxy adopt {backend}",

@@ -25,6 +25,7 @@ var frozenLevels = []int{Release110, Release120}
 // you have made sure that no member writes the field or value while State.Format is a released level:
 // Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
 var unreleased = []string{
+	"cause.Code = commits_at_risk",
 	"cause.Code = crash_recovery",
 	"cause.Code = fetching_as_target",
 	"cause.Code = fetching_for_replay",

@@ -109,7 +109,7 @@ commits since TIME may exist only on NAME
 NAME had more WAL than NAME, which may include acknowledged commits
 NAME lacks WAL that NAME has
 it has WAL that the primary NAME lacks
-start that server, or give up those commits with pgproxy promote NAME --accept-loss
+start that server, or give up those commits with pgproxy promote NODE --accept-loss
 it has just taken over from NAME, which failed in the same way; remove the cause, or use pgproxy promote NODE
 it has just taken over from NAME, which failed in the same way; remove the cause, or use pgproxy detach NAME
 NAME cannot write either, or a majority does not reach it

@@ -42,7 +42,6 @@ what was acknowledged may be on a standby that is not in backends alone
 what was committed since TIME may be on NAME alone
 NAME had more of the log than NAME, and may hold what was acknowledged
 NAME lacks log that NAME has
-start that server, or give up those commits with pgproxy promote NODE --accept-loss
 start that server, or give up what it has by pgproxy promote NODE --accept-loss
 NAME takes its place when it has replayed its log; no other server has as much
 NAME is not a standby that can be reached

@@ -16,7 +16,7 @@ func (c *console) takeoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "takeover",
 		Short: "Continue on this host after the majority was lost",
-		Long: `Continue the cluster on this host after the majority was lost. Use the host that pgproxy status names.
+		Long: `Continue the cluster on this host after the majority was lost. Use the host that status names.
 First switch off the hosts that you cannot reach. On the others, stop pgproxy, but leave a standby
 running. A takeover while another member or primary is running can result in two primaries.
 
