@@ -34,7 +34,7 @@ func TestDefaults(t *testing.T) {
 		"ProbeExpiry": 3500, "ProbeDispute": 2000, "StopReport": 300, "PathLost": 700, "HostLost(false)": 2000, "HostLost(true)": 1000,
 		"HungAfter": 3000, "HostFrozen": 4000, "HostFrozen after 59 s": 10000, "HostFrozen after 60 s": 4000, "HungWithoutAgent": 30000,
 		"DiskWait": 10000, "StandbyDisconnected": 1000, "StandbyConnect": 3000, "StandbyUnreached": 3000,
-		"GiveUp": 0, "NoMajority": 2000, "DiskStall": 10000, "DiskHangs": 10000, "FenceAfterOfPair": 10000,
+		"GiveUp": 0, "NoMajority": 2000, "DiskStall": 10000, "DiskHangs": 10000, "FenceAfterOfPair": 10000, "SiteCut": 5000,
 	}
 	for name, d := range got {
 		if d.Milliseconds() != wantMillis[name] {
@@ -84,6 +84,7 @@ func TestRelations(t *testing.T) {
 			{"the tolerance leaves a takeover its time before the demotion (S12)", s.FenceAfter - c.PartnerSilence(), c.FenceAfterOfPair() - c.Tolerating(c.PartnerSilence())},
 			{"a tolerated pause is no evidence against a host", s.Tolerance, min(c.HostLost(true), c.HostFrozen(), c.DiskHangs(), c.DiskStall())},
 			{"a stall below disk_wait ends no member", s.DiskWait, c.DiskStall()},
+			{"a tolerated silence turns no client away", c.GiveUp(), c.SiteCut()},
 			{"a member gives up before its own connections time out", c.GiveUp(), LongestStall},
 			{"only a disconnected member is replaced", c.Disconnected(), c.Replaceable()},
 			{"a command that has found a leader has time left", c.LeaderSearch() + time.Second, CommandTimeout},
