@@ -30,6 +30,7 @@ func TestSitesThree(t *testing.T) {
 	s.step("virtual IPs", s.testVirtualIPs)
 	s.step("restart", s.testRestart)
 	s.step("shutdown", s.testShutdown)
+	s.step("broken link", s.testBrokenLink)
 	for _, site := range []*rig.Site{s.Sites[2], s.west, s.east} {
 		s.step("cut "+site.Name, func() { s.testCut(site) })
 	}
