@@ -167,13 +167,12 @@ test-versions: build ## run the failover tests on each PostgreSQL version on thi
 			PGPROXY_POSTGRES=$$dir $(GOTEST) -run 'TestTransactionTimeout|TestPostgres19' ./test/routing || exit 1; \
 	done
 
+# TestHostNeeds needs ICU, which conda-forge's builds of 14 and 16 lack.
 %/agent-tests:
-	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) -skip ^TestRebuildCommand ./failover/agent ./failover/agent/internal/orphans ./failover/agent/internal/stream ./failover/agent/internal/synchronous
+	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) -skip '^TestRebuildCommand$(if $(wildcard $*/../conda-meta),|^TestHostNeeds$$)' \
+		./failover/agent ./failover/agent/internal/orphans ./failover/agent/internal/stream ./failover/agent/internal/synchronous
 
-%/transparency-tests:
-	PGPROXY_POSTGRES=$* $(MEMORY) $(SHORT) ./test/transparency
-
-# The oldest and the newest released PostgreSQL. make test uses the installed one, and the part "more-versions" the rest.
+# The oldest and the newest released PostgreSQL. CONTRIBUTING.md says where the other versions are tested.
 OTHERS = 13 18
 OTHER_VERSIONS = $(OTHERS:%=$(CURDIR)/bin/postgresql-%/bin)
 other-versions:

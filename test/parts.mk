@@ -74,10 +74,14 @@ part-upgrades: build deps-failover
 	$(MAKE) chaos CHAOS='-for 3m -seed 1 -clocks=false -upgrade'
 
 part-versions: deps-test deps-failover other-versions
-	$(MAKE) test-versions $(OTHER_VERSIONS:%=%/transparency-tests) VERSIONS='$(OTHER_VERSIONS)'
+	$(MAKE) test-versions VERSIONS='$(OTHER_VERSIONS)'
 
+MORE_VERSIONS = 14 16 19
 part-more-versions: build major-deps
-	$(MAKE) part-versions QUICK=-short OTHERS='14 16 17 19'
+	$(MAKE) part-versions QUICK=-short OTHERS='$(MORE_VERSIONS)'
+	for version in $(MORE_VERSIONS); do \
+		PGPROXY_POSTGRES=$(CURDIR)/bin/postgresql-$$version/bin $(MEMORY) $(SHORT) ./test/transparency || exit 1; \
+	done
 	$(GOTEST) ./test/packages -run '^TestMajorNewest'
 
 part-clients: build deps-clients deps-failover

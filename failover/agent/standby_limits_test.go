@@ -39,7 +39,7 @@ func restarts(t *testing.T) int {
 // TestPrimaryGetsMore checks that standbys are restarted with the primary's raised limits and resume replay.
 // A standby that an operator has paused is left alone until its replay reaches the change.
 func TestPrimaryGetsMore(t *testing.T) {
-	w := newWorld(t, pgtest.Options{Standbys: 2})
+	w := newWorld(t, pgtest.Options{Standbys: 2, Settings: map[string]string{"max_locks_per_transaction": "64"}}) // The default of 19 is 128.
 	h2, h3 := w.hosts["h2"], w.hosts["h3"]
 	h2.waitStreaming("h1")
 	h3.waitStreaming("h1")

@@ -60,8 +60,8 @@ var pinCauses = []struct {
 		probe: "SELECT count(*) > 0 FROM pg_settings WHERE name LIKE 'auto_explain.%'", has: "true", end: "DISCARD ALL", reason: "unknown state",
 	},
 	{
-		name: "setseed", begin: "SELECT setseed(0.5)",
-		probe: "SELECT random() = 0.9851677175347999", has: "true", end: "DISCARD ALL", reason: "unknown state",
+		name: "setseed", begin: "SELECT setseed(0.5)", // PostgreSQL 13 and 14 give the second number.
+		probe: "SELECT random() IN (0.9851677175347999, 0.2499104186659835)", has: "true", end: "DISCARD ALL", reason: "unknown state",
 	},
 	{
 		name: "large PREPARE", begin: "PREPARE large AS SELECT 1" + large,
