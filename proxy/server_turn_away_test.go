@@ -92,3 +92,19 @@ func TestTurnAwayEndsWaitingLogins(t *testing.T) {
 	l.TurnAway()
 	wantCode(t, <-login, pgerrcode.CannotConnectNow)
 }
+
+// TestReadmitOnEveryAddress checks that the write port opens again for each form of listen.address.
+func TestReadmitOnEveryAddress(t *testing.T) {
+	for _, address := range []string{"*:0", "0.0.0.0:0", "[::]:0", "localhost:0"} {
+		t.Run(address, func(t *testing.T) {
+			cfg := testConfig(t)
+			cfg.Listen.Address = address
+			s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, nil)
+			for range 2 {
+				s.TurnAway()
+				await.Until(t, "the port is open", s.Readmit)
+				wantLoggedIn(t, beginLogin(t, s, "a"))
+			}
+		})
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"strconv"
 	"syscall"
@@ -78,7 +79,9 @@ func listenTCP(ctx context.Context, address string, keepalive KeepaliveConfig, r
 		return nil, 0, fmt.Errorf("listen on %q: %w", address, err)
 	}
 	hosts := []string{""}
-	if host != "" && host != "*" {
+	if ip, err := netip.ParseAddr(host); err == nil {
+		hosts[0] = ip.Unmap().String() // the resolver would add 0.0.0.0 to ::, and the two overlap
+	} else if host != "" && host != "*" {
 		ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		if err != nil {
 			return nil, 0, fmt.Errorf("listen on %q: %w", address, err)
