@@ -131,7 +131,7 @@ func (s Situation) CompareStopped(seen map[string]cluster.Observation) (standbys
 
 // whyStoppedCounts returns the reason why the stopped server b may have WAL that the server own lacks, or "".
 func (s Situation) whyStoppedCounts(own string, probe cluster.Observation, b cluster.Backend, host Survivor) string {
-	last, theirs := s.newest().Primary, host.WAL
+	last, mine, theirs := s.newest().Primary, reached(probe, s.Data().WAL), host.WAL
 	start := "run pgproxy server start on " + b.Agent + " and repeat the command"
 	move := "start pgproxy on " + b.Agent + " and take over there"
 	if b.Agent == "" || host.Unfit {
@@ -145,13 +145,12 @@ func (s Situation) whyStoppedCounts(own string, probe cluster.Observation, b clu
 		return "" // DRBD compares the two disks
 	case s.State.OnDisk(b.Name):
 		start = move
-	case host.Stopped && theirs == nil && !host.Unfit && own == last && host.Timeline < s.State.Timeline:
+	case host.Stopped && theirs == nil && !host.Unfit && host.Timeline < s.State.Timeline && (own == last || host.Timeline < mine.Timeline):
 		return "" // a failover has replaced that primary
 	}
 	if !host.Stopped || theirs == nil {
 		return fmt.Sprintf("the host of %s is on, but its WAL cannot be read, because the server does not respond; %s", b.Name, start)
 	}
-	mine := reached(probe, s.Data().WAL)
 	if own == last {
 		// A standby can be ahead of its primary only if the primary has lost WAL, so the upper bound is sufficient.
 		l := cmp.Or(s.Local, new(cluster.Local))

@@ -40,6 +40,7 @@ func TestStoppedServers(t *testing.T) {
 		{"a later timeline", "h1", hosts{"h2": stopped(3, 200)}, nil, "h2", "timeline 3"},
 		{"a missed failover", "h1", hosts{"h2": {Data: Data{Epoch: 9, Primary: "h2", Timeline: 3, Stopped: true}}}, nil, "h2", "h2 was the last primary"},
 		{"a replaced primary", "h1", hosts{"h2": {Data: Data{Epoch: 1, Primary: "h2", Timeline: 1, Stopped: true}}}, nil, "h1", ""},
+		{"a replaced primary and a standby", "h2", hosts{"h3": {Data: Data{Epoch: 1, Primary: "h3", Timeline: 1, Stopped: true}}}, nil, "h2", ""},
 		{"a witness", "w", hosts{"h2": stopped(2, 200), "h3": stopped(2, 300)}, nil, "h3", ""},
 		{"a lone witness", "w", nil, nil, "", ""},
 	} {
