@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 )
@@ -50,16 +51,16 @@ func (a *Agent) saveStopCause() {
 	}
 }
 
-// binaryStamp returns the size and modification time of the postgres binary as a string, or "" if the binary
-// is not found.
+// binaryStamp returns the inode, size and modification time of the postgres binary as a string, or "" if the binary
+// is not found. A reinstallation of the same package changes only the inode.
 func (a *Agent) binaryStamp() string {
 	path, err := exec.LookPath(filepath.Join(a.Paths().Bin, "postgres"))
 	if err != nil {
 		return ""
 	}
-	info, err := os.Stat(path)
-	if err != nil {
+	var stat syscall.Stat_t
+	if syscall.Stat(path, &stat) != nil {
 		return ""
 	}
-	return fmt.Sprint(info.Size(), info.ModTime().UnixNano())
+	return fmt.Sprint(stat.Ino, stat.Size, stat.Mtim.Nano())
 }
