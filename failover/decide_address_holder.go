@@ -31,7 +31,7 @@ func assignAddresses(p *pass) {
 		next := p.fittest(a.Address)
 		gone := holder != "" && !p.available(holder)
 		switch {
-		case !gone && p.leavingSameCut(holder, next):
+		case !gone && p.inSameCut(a, next):
 		case next != "" && next != holder:
 			p.propose(cluster.Command{Kind: cluster.KindHold, Address: a.Address, Member: next, Reason: why})
 		case next == "" && gone && p.state.Epoch > 0 && !slices.Contains(p.in.Voters, holder):

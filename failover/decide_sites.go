@@ -77,11 +77,13 @@ func (p *pass) nearPrimary(members []string) []string {
 	return near
 }
 
-// leavingSameCut reports whether next may merely have noticed the end of a cut before the holder of a virtual IP (L6).
-// A move would needlessly end the read-only sessions.
-func (p *pass) leavingSameCut(holder, next string) bool {
-	r := p.in.Reports[holder]
-	return r.TurnedAway && !r.Leaving && p.in.Reports[next].TurnedAway
+// inSameCut reports whether next seems fitter than the holder of a only because the two notice the start or the end of a
+// cut at different times (L6). A move would needlessly end the read-only sessions.
+func (p *pass) inSameCut(a cluster.Address, next string) bool {
+	if r := p.in.Reports[a.Holder]; r.TurnedAway && !r.Leaving && p.in.Reports[next].TurnedAway {
+		return true
+	}
+	return p.state.HasSites() && p.missesPrimary(a.Holder) && p.missesPrimary(next) && p.whyCannotHold(a.Holder, a.Address, 0) == ""
 }
 
 // remoteFirst returns those of the available standbys that may confirm the commits of primary if
