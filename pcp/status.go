@@ -110,7 +110,7 @@ func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.
 	now := clock()
 	s := diagnosis.Snapshot{
 		Now: now, Member: d.Member, State: d.withOutage(d.Cluster.State(), w.Broken != "", now), Observations: d.Observations(),
-		Reports: reports, NoReports: noReports != nil, Network: w.networkReports(reports, d.Member, now),
+		Reports: reports, NoReports: noReports != nil && len(w.Members) > 0, Network: w.networkReports(reports, d.Member, now),
 		NoBackends: d.HasNoBackends(), OnlyReads: d.ServesOnlyReads(), Synchronous: d.Synchronous != nil && d.Synchronous(),
 		PauseLimit: d.pauseLimit(), Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices, Broken: w.Broken, Healthy: w.Healthy,
 	}

@@ -43,7 +43,7 @@ func newFixture(t *testing.T) *fixture {
 	var err error
 	f.page, err = New(Deps{Metrics: prometheus.NewRegistry(), Operator: pcp.Deps{
 		Member: "h1", Managed: true, Cluster: f.log, Ready: known, Token: token, Logger: slog.New(slog.DiscardHandler),
-		Reports: func(context.Context) (map[string]cluster.Reported, error) { return nil, errors.New("no leader") },
+		Reports: func(context.Context) (map[string]cluster.Reported, error) { return nil, nil },
 		Watchdog: func() pcp.WatchdogStatus {
 			return pcp.WatchdogStatus{Leader: "h1", Quorum: true, Members: []pcp.MemberStatus{{Name: "h1", State: "leader"}, {Name: "h2", State: "follower"}}}
 		},
