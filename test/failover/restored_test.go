@@ -139,6 +139,7 @@ func TestRestoredPrimaryThatHasRun(t *testing.T) {
 	r := newRestoreTest(t)
 	restore := r.snapshot(r.h1)
 	r.awaitRecorded(`"replicated":%s`)
+	r.awaitRecorded(`{"h2":%s}`) // The detection needs both marks, which have different sources.
 	restore()
 	r.must(r.h1.StartServer(t.Context()))
 	_, err := r.h1.Query(t.Context(), "SELECT pg_logical_emit_message(false, '', repeat('x', 10000000))::text")
