@@ -282,6 +282,9 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	if err := a.checkReplaceable(); err != nil && !shared {
 		add("%v", err)
 	}
+	if err := a.server.CheckVolumes(); err != nil {
+		add("the agent would not start this server again, because %v", err)
+	}
 	data := a.server.DataDir()
 	if err := a.checkUserFiles(data); err != nil && !shared {
 		add("%v", err)

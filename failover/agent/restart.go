@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -95,10 +96,10 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 	return check, nil
 }
 
-// checkStartFiles returns an error if the programs, the settings or the HBA file are invalid, or a library to preload is
-// missing.
+// checkStartFiles returns an error if the programs, the settings or the HBA file are invalid, or a volume, a TLS file
+// or a library to preload is missing.
 func (a *Agent) checkStartFiles(ctx context.Context, conn query.Conn, options []string) error {
-	if err := a.checkPrograms(ctx); err != nil {
+	if err := cmp.Or(a.checkPrograms(ctx), a.server.CheckVolumes(), a.checkTLSFiles()); err != nil {
 		return err
 	}
 	libraries, err := a.server.ConfiguredValue(ctx, options, "shared_preload_libraries")

@@ -1,15 +1,21 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // programVersion finds the major version in the output of --version.
@@ -29,6 +35,22 @@ func (a *Agent) checkPrograms(ctx context.Context) error {
 		}
 		if m := programVersion.FindSubmatch(out); m == nil || string(m[1]) != want {
 			return fmt.Errorf("%s reports the version %q, but the data needs version %s", program, strings.TrimSpace(string(out)), want)
+		}
+	}
+	return nil
+}
+
+// checkTLSFiles returns an error if a certificate or key is missing. A running server does not need it, but its next start does.
+func (a *Agent) checkTLSFiles() error {
+	dir := a.server.DataDir()
+	settings, _ := pgconf.Read(cmp.Or(a.server.ConfigFile(), filepath.Join(dir, "postgresql.conf")), autoconf.Path(dir)) // postgres -C reports errors.
+	if a.cfg.StartCommand != "" || pgconf.IsOn(settings["ssl_sni"]) {                                                    // The server may use other files.
+		return nil
+	}
+	files := pgconf.TLSFiles(settings, dir)
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		if err := unix.Access(files[name], unix.R_OK); err != nil {
+			return fmt.Errorf("read %s %s: %w", name, files[name], err)
 		}
 	}
 	return nil

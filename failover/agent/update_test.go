@@ -1,11 +1,14 @@
 package agent
 
 import (
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/internal/volumes"
 )
 
 func TestCheckUpdate(t *testing.T) {
@@ -25,4 +28,25 @@ func TestCheckUpdate(t *testing.T) {
 			t.Errorf("with the program %q, checkUpdate = %v, want %q", c.program, err, c.want)
 		}
 	}
+}
+
+// TestUpdateNeedsStartFiles checks that a running server is not stopped while it lacks something that only a start needs.
+func TestUpdateNeedsStartFiles(t *testing.T) {
+	w := newWorld(t, pgtest.Options{})
+	h1 := w.hosts["h1"]
+	h1.wait("the server runs", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary })
+	refuses := func(want string) {
+		t.Helper()
+		if err := h1.agent.checkUpdate(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("checkUpdate = %v, want an error with %q", err, want)
+		}
+	}
+	w.exec("h1", "ALTER SYSTEM SET ssl_cert_file = 'moved.crt'")
+	w.exec("h1", "ALTER SYSTEM SET ssl = on")
+	refuses("moved.crt")
+	h1.stop()
+	if err := os.WriteFile(h1.agent.server.StateFile(volumes.RecordFile), []byte(h1.agent.server.DataDir()+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	refuses("is not mounted")
 }

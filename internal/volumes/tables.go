@@ -16,8 +16,8 @@ var (
 		`nfs4?|cifs|smb3|ceph|glusterfs|gfs2|ocfs2|lustre)\b`)
 )
 
-// mountPoints returns the mount points that this process sees (proc_pid_mountinfo(5)). It omits a directory that is
-// bound onto itself, which is how systemd implements ProtectSystem and ReadWritePaths.
+// mountPoints returns the mount points that this process sees (proc_pid_mountinfo(5)). The value is false for a directory
+// that is bound onto itself, which is how systemd implements ProtectSystem and ReadWritePaths.
 func mountPoints(root string) (map[string]bool, error) {
 	text, err := os.ReadFile(filepath.Join(root, "proc/self/mountinfo"))
 	type mount struct{ parent, device, source, point string }
@@ -28,15 +28,14 @@ func mountPoints(root string) (map[string]bool, error) {
 		}
 	}
 	for _, m := range byID {
-		if p := byID[m.parent]; p.device != m.device || m.source != filepath.Join(p.source, strings.TrimPrefix(m.point, p.point)) {
-			points[escapes.Replace(m.point)] = true
-		}
+		p, point := byID[m.parent], escapes.Replace(m.point)
+		points[point] = points[point] || p.device != m.device || m.source != filepath.Join(p.source, strings.TrimPrefix(m.point, p.point))
 	}
 	return points, err
 }
 
-// readFstab returns the type and the options of each mount point in fstab(5), separated by commas. Like mountPoints,
-// it omits a directory that is bound onto itself.
+// readFstab returns the type and the options of each mount point in fstab(5), separated by commas. It
+// omits a directory that is bound onto itself.
 func readFstab(root string) map[string]string {
 	text, _ := os.ReadFile(filepath.Join(root, "etc/fstab")) // A host need not have the file.
 	all := map[string]string{}
@@ -48,13 +47,16 @@ func readFstab(root string) map[string]string {
 	return all
 }
 
-// readDeclaration sets Declared, AtBoot and Late. An operator's mount unit takes precedence over fstab.
-func (v *Volume) readDeclaration(root string, fstab map[string]string) {
+// readDeclaration sets Declared, AtBoot and Late, and returns the declaration. An operator's mount unit takes precedence over fstab.
+func (v *Volume) readDeclaration(root string, fstab map[string]string) string {
 	units := os.DirFS(filepath.Join(root, "etc/systemd/system"))
 	if text, _ := fs.ReadFile(units, v.Unit()); len(text) > 0 { // A masked unit is empty.
 		enabled, _ := fs.Glob(units, "*/"+strings.ReplaceAll(v.Unit(), `\`, `\\`)) // The pattern is valid.
 		v.Declared, v.AtBoot, v.Late = true, len(enabled) > 0, len(enabled) == 0 || lateWord.Match(text)
-	} else if options, ok := fstab[v.Path]; ok {
+		return string(text)
+	}
+	if options, ok := fstab[v.Path]; ok {
 		v.Declared, v.AtBoot, v.Late = true, !slices.Contains(strings.Split(options, ","), "noauto"), lateWord.MatchString(options)
 	}
+	return fstab[v.Path]
 }

@@ -66,7 +66,9 @@ func Of(root, dataDirectory string, others ...string) (List, error) {
 	fstab := readFstab(root)
 	for _, path := range slices.Compact(passed) {
 		v := Volume{Path: path, Mounted: mounted[path]}
-		v.readDeclaration(root, fstab)
+		if strings.Contains(v.readDeclaration(root, fstab), "subvol") {
+			_, v.Mounted = mounted[path] // A btrfs subvolume can look as if it were bound onto itself.
+		}
 		all = append(all, v)
 	}
 	return all, nil
@@ -94,14 +96,16 @@ func traversed(path string) (all []string) {
 }
 
 // Record writes the mount points to a file for Check. It covers the volumes that no table declares, such as those of ZFS.
+// A volume that has disappeared under the running server stays in the file.
 func (l List) Record(file string) error {
+	old, _ := os.ReadFile(file) // A missing file is an empty list.
 	var text string
 	for _, v := range l {
-		if v.Mounted {
+		if v.Mounted || slices.Contains(strings.Split(string(old), "\n"), v.Path) {
 			text += v.Path + "\n"
 		}
 	}
-	if old, _ := os.ReadFile(file); string(old) == text { // A missing file is an empty list.
+	if string(old) == text {
 		return nil
 	}
 	return atomicfile.Write(file, []byte(text), 0o600)

@@ -48,6 +48,8 @@ func TestDeclaredVolumes(t *testing.T) {
 		{"", fstab("/dev/b /fast-wal ext4 noauto"), "", true},
 		{"", fstab("#/dev/b /fast-wal ext4 nofail\n/dev/c /fast ext4 nofail\n/settings /settings none bind"), "", false},
 		{`2 1 8:2 / /my\040space rw`, fstab(`/dev/b /my\040space ext4 _netdev`), "", true},
+		{"2 1 8:1 /fast-wal /fast-wal rw", fstab("/dev/a /fast-wal btrfs subvol=fast-wal"), "", false},
+		{"", fstab("/dev/a /fast-wal btrfs subvol=wal"), "/fast-wal", false},
 		{"2 1 8:1 /srv /fast-wal rw", fstab("/srv /fast-wal none bind"), "", false},
 		{"2 1 8:1 /fast-wal /fast-wal rw", fstab("/dev/b /fast-wal ext4"), "/fast-wal", false},
 		{"", map[string]string{"systemd/system/" + unit: "[Mount]"}, "", true},
@@ -71,7 +73,7 @@ func TestRecordedVolume(t *testing.T) {
 	if got, want := fmt.Sprint(without.Check(file)), "/fast-wal is not mounted"; !strings.Contains(got, want) {
 		t.Errorf("Check without the volume = %s, want %q", got, want)
 	}
-	if err := errors.Join(without.Record(file), without.Check(file)); err != nil {
-		t.Errorf("Check after the server has run without the volume = %v, want nil", err)
+	if err := errors.Join(without.Record(file), without.Check(file)); !strings.Contains(fmt.Sprint(err), "is not mounted") {
+		t.Errorf("Check after the volume has disappeared under the server = %v, want it absent", err)
 	}
 }

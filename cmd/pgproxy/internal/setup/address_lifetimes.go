@@ -47,10 +47,11 @@ func lifetimeOf(ip netip.Addr, flags int) lifetime {
 	return dynamic
 }
 
-// mostLasting returns ip, or an address in the same subnet that is more likely to survive a reboot.
+// mostLasting returns ip or, if that is going to disappear, a more lasting address in the same subnet. It keeps a dynamic
+// address, because the static one next to it may be another tool's virtual IP.
 func (l lifetimes) mostLasting(ip netip.Addr, networks []network) netip.Addr {
 	for _, n := range networks {
-		if n.prefix.Contains(ip) && l[n.prefix.Addr()] < l[ip] {
+		if l[ip] > dynamic && n.prefix.Contains(ip) && l[n.prefix.Addr()] < l[ip] {
 			ip = n.prefix.Addr()
 		}
 	}

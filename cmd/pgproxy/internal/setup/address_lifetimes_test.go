@@ -26,7 +26,7 @@ func TestLastingAddresses(t *testing.T) {
 		{unix.IFA_F_TEMPORARY, unix.IFA_F_PERMANENT, "fd77::b", true, "[fd77::b] [] this host connects from the temporary address"},
 		{unix.IFA_F_PERMANENT, unix.IFA_F_DEPRECATED, "fd77::b", true, "[fd77::b fd77::a] [] the address fd77::b is temporary or deprecated"},
 		{0, unix.IFA_F_DEPRECATED, "", true, "[fd77::a] [WARNING: the address fd77::a is dynamic"},
-		{0, unix.IFA_F_PERMANENT, "", true, "[fd77::b fd77::a] [WARNING: the address fd77::a is dynamic"},
+		{0, unix.IFA_F_PERMANENT, "", true, "[fd77::a] [WARNING: the address fd77::a is dynamic"},
 	} {
 		n := newcomer{
 			lifetimes: lifetimes{a: lifetimeOf(a, c.a), b: lifetimeOf(b, c.b)},

@@ -97,7 +97,10 @@ func (s *Server) volumesDropIn() dropIn {
 	for _, v := range s.volumes {
 		// The server's user chooses the paths, so the file names only what root has both declared and mounted.
 		if v.Declared && v.Mounted {
-			text, paths = text+"Wants="+v.Unit()+"\nAfter="+v.Unit()+"\n", append(paths, v.Path)
+			if v.AtBoot {
+				text += "Wants=" + v.Unit() + "\n"
+			}
+			text, paths = text+"After="+v.Unit()+"\n", append(paths, v.Path)
 		}
 	}
 	if len(paths) == 0 {

@@ -65,8 +65,13 @@ func TestRestartAdvice(t *testing.T) {
 }
 
 func TestVolumesDropIn(t *testing.T) {
-	s := &Server{volumes: volumes.List{{Path: "/by/hand", Mounted: true}, {Path: "/spare", Declared: true}, {Path: "/srv/pg-wal", Mounted: true, Declared: true}}}
-	if got, want := s.volumesDropIn().text, "[Unit]\nWants=srv-pg\\x2dwal.mount\nAfter=srv-pg\\x2dwal.mount\n"; !strings.HasSuffix(got, want) {
+	s := &Server{volumes: volumes.List{
+		{Path: "/by/hand", Mounted: true},
+		{Path: "/noauto", Mounted: true, Declared: true},
+		{Path: "/spare", Declared: true},
+		{Path: "/srv/pg-wal", Mounted: true, Declared: true, AtBoot: true},
+	}}
+	if got, want := s.volumesDropIn().text, "[Unit]\nAfter=noauto.mount\nWants=srv-pg\\x2dwal.mount\nAfter=srv-pg\\x2dwal.mount\n"; !strings.HasSuffix(got, want) {
 		t.Errorf("volumesDropIn = %q, want it to end with %q", got, want)
 	}
 }
