@@ -27,6 +27,8 @@ func (s *Server) TurnAway() {
 	s.turningAway.Store(true)
 	if len(s.upstreams()) == 1 {
 		s.admitter.CloseWritePort()
+	} else { // A reload may have added a cluster. The next call repeats a failed attempt.
+		_ = s.admitter.ReopenWritePort(context.Background())
 	}
 	for _, check := range s.waitingLogins.Range {
 		check.(func())()

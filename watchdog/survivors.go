@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -44,15 +45,21 @@ func (w *Watchdog) findSurvivors(ctx context.Context, responses map[string]membe
 			found[name] = takeover.Survivor{Running: true, Data: h.Data}
 			continue
 		}
-		dials.Go(func() {
-			conn, err := w.dialer(ctx, "tcp", address)
-			if err == nil {
-				conn.Close()
-			}
-			if err == nil || errors.Is(err, syscall.ECONNREFUSED) {
-				on <- name
-			}
-		})
+		addresses, report := []string{address}, sync.OnceFunc(func() { on <- name })
+		if m := w.config().member(name); m != nil {
+			addresses = append(addresses, m.Addresses()...)
+		}
+		for _, address := range slices.Compact(addresses) {
+			dials.Go(func() {
+				conn, err := w.dialer(ctx, "tcp", address)
+				if err == nil {
+					conn.Close()
+				}
+				if err == nil || errors.Is(err, syscall.ECONNREFUSED) {
+					report()
+				}
+			})
+		}
 	}
 	dials.Wait()
 	close(on)

@@ -19,6 +19,7 @@ type Data struct {
 	Stopped  bool               `json:"stopped,omitempty"`  // the server is not running, so its WAL does not grow
 	Unfit    bool               `json:"unfit,omitempty"`    // the member or its server could not take over
 	WAL      *cluster.WALExtent `json:"wal,omitempty"`      // see cluster.Local.WAL
+	Replaced bool               `json:"replaced,omitempty"` // the server is a stopped primary of an earlier timeline than that state's
 }
 
 // Survivor describes the host of another member that is known to be on.
@@ -33,6 +34,7 @@ func (s Situation) Data() Data {
 	d := Data{Epoch: s.State.Epoch, Primary: s.State.LastPrimary(), Timeline: s.State.Timeline, Unfit: s.DiskFailed || s.State.Epoch == 0}
 	if l := s.Local; l != nil {
 		d.Timeline, d.Stopped = max(d.Timeline, l.Timeline), l.Server == cluster.ServerStopped
+		d.Replaced = d.Stopped && l.WasPrimary && l.Timeline != 0 && l.Timeline < s.State.Timeline && !s.hasPrimary() && s.State.Operation == nil
 		d.Unfit = d.Unfit || l.Marker || l.Server == cluster.ServerMissing && l.Disk == nil
 		if !l.Marker && l.WAL != nil && l.WAL.SystemID == s.State.SystemID {
 			d.WAL = l.WAL
@@ -132,7 +134,7 @@ func (s Situation) CompareStopped(seen map[string]cluster.Observation) (standbys
 // whyStoppedCounts returns the reason why the stopped server b may have WAL that the server own lacks, or "".
 func (s Situation) whyStoppedCounts(own string, probe cluster.Observation, b cluster.Backend, host Survivor) string {
 	last, mine, theirs := s.newest().Primary, reached(probe, s.Data().WAL), host.WAL
-	start := "run pgproxy server start on " + b.Agent + " and repeat the command"
+	start := "if it has standby.signal, run pgproxy server start on " + b.Agent + " and repeat the command, and otherwise start pgproxy there and ask status again"
 	move := "start pgproxy on " + b.Agent + " and take over there"
 	if b.Agent == "" || host.Unfit {
 		start = "start that server and repeat the command"
@@ -145,7 +147,8 @@ func (s Situation) whyStoppedCounts(own string, probe cluster.Observation, b clu
 		return "" // DRBD compares the two disks
 	case s.State.OnDisk(b.Name):
 		start = move
-	case host.Stopped && theirs == nil && !host.Unfit && host.Timeline < s.State.Timeline && (own == last || host.Timeline < mine.Timeline):
+	case host.Replaced && (own == last || mine.Timeline >= host.Timeline),
+		host.Stopped && theirs == nil && !host.Unfit && host.Timeline < s.State.Timeline && (own == last || host.Timeline < mine.Timeline):
 		return "" // a failover has replaced that primary
 	}
 	if !host.Stopped || theirs == nil {
@@ -155,6 +158,9 @@ func (s Situation) whyStoppedCounts(own string, probe cluster.Observation, b clu
 		// A standby can be ahead of its primary only if the primary has lost WAL, so the upper bound is sufficient.
 		l := cmp.Or(s.Local, new(cluster.Local))
 		mine.Timeline, mine.LSN = max(mine.Timeline, s.State.Timeline), max(mine.LSN, l.End, l.WALLimit, cmp.Or(l.WAL, new(cluster.WALExtent)).High)
+		if move != start && theirs.Timeline <= s.State.Timeline {
+			move += " with --accept-loss --ignore-stopped, because " + own + " has lost WAL"
+		}
 	}
 	switch {
 	case theirs.Timeline > max(mine.Timeline, s.State.Timeline):

@@ -18,6 +18,9 @@ func TestStoppedServers(t *testing.T) {
 	stopped := func(timeline uint32, end cluster.LSN) Survivor {
 		return Survivor{Data: Data{Stopped: true, WAL: files(timeline, end)}}
 	}
+	replaced := Situation{
+		Member: "h2", State: &cluster.State{Epoch: 5, Primary: "h1", Timeline: 2}, Local: &cluster.Local{Server: cluster.ServerStopped, WasPrimary: true, Timeline: 1},
+	}
 	// h1 is the recorded primary, on timeline 2. The member's own server is stopped, and its WAL ends at 300.
 	for _, c := range []struct {
 		name, member  string
@@ -36,11 +39,12 @@ func TestStoppedServers(t *testing.T) {
 		{"a running standby ahead", "h2", nil, probes{"h3": {Alive: true, Ready: true, Timeline: 2, LSN: 400}}, "h3", ""},
 		{"the same last record", "h2", hosts{"h3": stopped(2, 300)}, nil, "h2", "only while both servers run"},
 		{"the primary and its standby", "h1", hosts{"h2": stopped(2, 300)}, nil, "h1", ""},
-		{"the primary has lost WAL", "h1", hosts{"h2": stopped(2, 400)}, nil, "h1", "has more WAL than h1"},
+		{"the primary has lost WAL", "h1", hosts{"h2": stopped(2, 400)}, nil, "h1", "has more WAL than h1; start pgproxy on h2 and take over there with --accept-loss --ignore-stopped"},
 		{"a later timeline", "h1", hosts{"h2": stopped(3, 200)}, nil, "h2", "timeline 3"},
 		{"a missed failover", "h1", hosts{"h2": {Data: Data{Epoch: 9, Primary: "h2", Timeline: 3, Stopped: true}}}, nil, "h2", "h2 was the last primary"},
 		{"a replaced primary", "h1", hosts{"h2": {Data: Data{Epoch: 1, Primary: "h2", Timeline: 1, Stopped: true}}}, nil, "h1", ""},
 		{"a replaced primary and a standby", "h2", hosts{"h3": {Data: Data{Epoch: 1, Primary: "h3", Timeline: 1, Stopped: true}}}, nil, "h2", ""},
+		{"a primary that knows of its replacement", "h1", hosts{"h2": {Data: replaced.Data()}}, nil, "h1", ""},
 		{"a witness", "w", hosts{"h2": stopped(2, 200), "h3": stopped(2, 300)}, nil, "h3", ""},
 		{"a lone witness", "w", nil, nil, "", ""},
 	} {

@@ -40,7 +40,7 @@ func TestDiskWithoutWitness(t *testing.T) {
 	t.Log("the disk owner is lost, and an operator takes over")
 	s.powerOff(0)
 	says("status", "HAS NO MAJORITY")
-	s.pcp("takeover", "--yes", "--accept-loss")
+	s.pcp("takeover", "--yes", "--accept-loss", "--ignore-stopped") // The network of a simulated host stays up.
 	s.await("h2")
 	awaitWrite(t, w)
 	w.Finish(0)
