@@ -22,6 +22,8 @@ type RestoreState struct {
 	Up       bool   `json:"up"`
 	SystemID uint64 `json:"system_id"`
 	Timeline uint32 `json:"timeline"`
+	// Rebuild is true if the member's server is marked to be rebuilt.
+	Rebuild bool `json:"rebuild,omitempty"`
 	// Taken is the highest timeline number that is known to be in use.
 	Taken uint32 `json:"taken"`
 	// Archive describes the problems of the WAL archive.
@@ -108,6 +110,7 @@ func completeRestoreStep(state *cluster.State, reports cluster.Reports, c *clust
 
 func restoreStateOf(s *cluster.State, reports cluster.Reports, own string) RestoreState {
 	shown := RestoreState{Primary: s.LastPrimary(), Up: s.UpPrimary() != nil, SystemID: s.SystemID, Timeline: s.Timeline, Taken: s.Timeline}
+	shown.Rebuild = s.Backend(own).Rebuild
 	if s.Restore != nil {
 		shown.Node = s.Restore.Backend
 	}

@@ -44,6 +44,7 @@ func (l *life) restore() {
 		l.mustSay(host, "pgproxy server psql -d app -Atc 'SELECT pg_is_in_recovery(), count(*) FROM log'", fmt.Sprintf("t|%d\n", rows))
 	}
 	early, earlyRows := l.now(), l.want.changes
+	earlyWAL := l.mustAsk(l.auditor(host), "SELECT concat_ws(' ', left(pg_walfile_name(at), 8), at) FROM pg_current_wal_lsn() at")
 	l.changeData(virtualIP + ":9999")
 	if !l.archives() {
 		l.takeBackup()
@@ -51,6 +52,7 @@ func (l *life) restore() {
 	l.mustSay(l.standbys()[0], "! "+confirmed(1), "the primary is "+host)
 	attempt(early, earlyRows)
 	l.mustSay(l.standbys()[0], "! pgproxy status", "a restore keeps all clients out")
+	l.mustSay(host, "old=$(echo $DATA.pgproxy-before-*); mv $old/PG_VERSION /root; ! pgproxy restore cancel --yes; mv /root/PG_VERSION $old", "move the others there again")
 	l.sh(host, "pgproxy restore cancel --yes")
 	l.onEach("has a clean status", l.checkStatus)
 	l.onEach("has the data", l.checkData)
@@ -58,11 +60,21 @@ func (l *life) restore() {
 		l.t.Fatalf("the timeline is %s after the cancellation, want %s", got, l.want.timeline)
 	}
 
+	if l.has("pgbackrest") { // A recovery along the newest timeline would now end at the early time.
+		l.sh(host, "set -- "+earlyWAL+`file=/tmp/$(printf %08X $((0x$1 + 1))).history
+			{ cat $DATA/pg_wal/$1.history || true; printf '%d\t%s\ta copy\n' 0x$1 $2; } >$file
+			chmod 644 $file; as_owner pgbackrest --stanza=main archive-push $file`)
+	}
 	right := l.now()
 	l.mustAsk(l.application(virtualIP+":9999"), "DROP TABLE log") // Only the command archives this commit.
 	attempt(early, earlyRows)
 	l.powerCut()
 	l.until("the restore can continue", func() error { return l.succeeds(host, confirmed(1)+" --dry-run") })
+	if l.has("pgbackrest") {
+		l.sh(host, confirmed(1)+"; as_owner pgbackrest --stanza=main restore --target-timeline=current --recovery-option='restore_command="+
+			`test %f != '$(ls /nfs/pgbackrest/archive/main/*/*/ | grep -E '^\w{24}-' | sort | tail -n 1 | cut -c -24)' && pgbackrest --stanza=main archive-get %f %p'`)
+		l.mustSay(host, p.step(3), "the archive has a gap")
+	}
 	attempt(right, l.want.changes)
 	l.sh(host, confirmed(4)+"; "+confirmed(4))
 	l.check()

@@ -68,7 +68,8 @@ func (r *Restore) Do(ctx context.Context, step func(context.Context) error) erro
 	}
 	switch node := r.cluster.Node; {
 	case node == "" && r.record.Aside:
-		r.accepted = r.record.Promoted
+		// Another host may have given this one up after the promotion.
+		r.accepted = r.record.Promoted && r.cluster.Primary == ownBackend(r.server.cfg).Name && !r.cluster.Rebuild
 		r.record = restoreRecord{Kept: slices.Concat(r.record.Kept, r.record.Places)}
 	case node == "" || r.HostIsLost:
 	case node != ownBackend(r.server.cfg).Name:
@@ -141,6 +142,9 @@ func (r *Restore) Begin(ctx context.Context) (err error) {
 			if err := r.each(r.record.Places, func(p place) error { return moveEntries(ctx, r.server.Owner, p.Dir, p.aside(), p.Prefix) }); err != nil {
 				return err
 			}
+			for i, p := range r.record.Places {
+				r.record.Places[i].Moved = len(glob(p.aside(), "*"))
+			}
 			r.record.Aside = true
 			return r.save()
 		}})...)
@@ -161,6 +165,9 @@ func (r *Restore) takeOutOfUse(ctx context.Context) error {
 // discard returns the step that deletes an attempt.
 func (r *Restore) discard() Step {
 	return Step{Title: "Stop this server, and delete the restored files", Do: func(ctx context.Context) error {
+		if err := r.each(r.record.Places, place.checkAside); err != nil {
+			return err
+		}
 		if err := r.propose(ctx, "discard"); err != nil {
 			return err
 		}
@@ -193,11 +200,14 @@ func (r *Restore) Accept(ctx context.Context) error {
 		if err := r.checkPaused(ctx); err != nil {
 			return fmt.Errorf("no attempt is paused at its target, so run pgproxy restore try first: %w", err)
 		}
+		r.warnIfShort(ctx)
 		promote.Details = []string{r.server.lastCommit(ctx)}
 	}
 	commit := Step{Title: "Make it the primary, and rebuild the other servers in place", Do: func(ctx context.Context) error { return r.propose(ctx, "accept") }}
 	if old := r.cluster.Primary; old != r.cluster.Node {
-		commit.Details = []string{fmt.Sprintf("the former primary %s is detached, and keeps its data until you run pgproxy recover %[1]s", old)}
+		commit.Details = []string{fmt.Sprintf("the former primary %s is detached, and keeps its data until you run pgproxy recover %[1]s or pgproxy attach %[1]s", old)}
+	} else if !exists(filepath.Join(r.record.Places[0].aside(), "global/pg_control")) {
+		commit.Details = []string{"WARNING: this host has no old data; to keep a copy of it, first run pgproxy detach for a standby"}
 	}
 	heading := fmt.Sprintf("pgproxy will replace the cluster's data, which is on timeline %d. You cannot cancel the restore afterward.", r.cluster.Timeline)
 	return r.run(ctx, heading, next, promote, commit, r.awaitPrimary())

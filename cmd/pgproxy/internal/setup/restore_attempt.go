@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
@@ -67,10 +68,27 @@ func (r *Restore) Try(ctx context.Context) error {
 	if err := r.startAttempt(ctx, r.checkPaused); err != nil {
 		return fmt.Errorf("%w\nTo try another target or backup, run pgproxy restore begin", err)
 	}
+	r.warnIfShort(ctx)
 	r.Printf("%s\n%s\n\nInspect the data with pgproxy server psql. Then run one of these commands:\n"+
 		"  pgproxy restore accept   to keep it\n  pgproxy restore begin    to try another target\n  pgproxy restore cancel   to go back\n",
 		cmp.Or(stoppedAt.FindString(r.attemptLog()), "no recovery target is set, so the server has replayed all WAL that it could fetch"), s.lastCommit(ctx))
 	return nil
+}
+
+// warnIfShort warns if an attempt without a target ends well before the old data. To PostgreSQL, a gap in the archive
+// looks like its end. The shutdown checkpoint begins a segment that is not archived, so one segment is tolerated.
+func (r *Restore) warnIfShort(ctx context.Context) {
+	out, _ := r.server.Program(ctx, "pg_controldata", "-D", r.record.Places[0].aside()) // The old data may be lost.
+	end, err := cluster.ParseLSN(field(out, "Latest checkpoint location"))
+	if err != nil || stoppedAt.MatchString(r.attemptLog()) {
+		return
+	}
+	if short, err := r.server.SQL(ctx, "postgres", fmt.Sprintf(`SELECT pg_size_pretty(d) FROM pg_wal_lsn_diff('%s', pg_last_wal_replay_lsn()) d
+		WHERE d > pg_size_bytes(current_setting('wal_segment_size'))`, end)); err != nil {
+		r.Printf("warning: could not compare the recovered WAL with that of the old data: %v\n", err)
+	} else if short != "" {
+		r.Printf("WARNING: the recovery ends %s of WAL before the old data; the archive has a gap, is unreachable, or is not in use\n", short)
+	}
 }
 
 // triedFile marks a data directory that has the configuration of an attempt.

@@ -23,6 +23,7 @@ type place struct {
 	Prefix string    `json:"prefix,omitempty"` // begins the names of the server's entries
 	WAL    bool      `json:"wal,omitempty"`    // true for the target of pg_wal
 	Began  time.Time `json:"began"`
+	Moved  int       `json:"moved,omitempty"` // number of entries that were moved aside
 }
 
 // aside returns the directory for the old entries.
@@ -105,14 +106,20 @@ func (p place) create(owner Owner) error {
 	})
 }
 
-// empty deletes the restored entries. It refuses if the old ones are gone, because an operator may have moved them back.
-// PG_VERSION sorts before the data, so an incomplete attempt cannot start.
-func (p place) empty() error {
-	if _, err := os.Stat(p.aside()); err != nil {
+// checkAside returns an error if old entries are gone, because an operator may have moved them back.
+func (p place) checkAside() error {
+	entries, err := os.ReadDir(p.aside())
+	if err != nil {
 		return fmt.Errorf("find the old data: %w", err)
 	}
-	return ignoreMissing(removeEntries(p.Dir, p.Prefix))
+	if len(entries) < p.Moved {
+		return fmt.Errorf("%s has only %d of the old data's %d entries; move the others there again", p.aside(), len(entries), p.Moved)
+	}
+	return nil
 }
+
+// empty deletes the restored entries. PG_VERSION sorts before the data, so an incomplete attempt cannot start.
+func (p place) empty() error { return ignoreMissing(removeEntries(p.Dir, p.Prefix)) }
 
 // removeAsides removes the empty directories for the old entries.
 func removeAsides(places []place) (err error) {
