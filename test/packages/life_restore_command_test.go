@@ -84,15 +84,41 @@ func (l *life) restore() {
 	l.want.effects = nil
 }
 
-// TestMajorBackupFromBefore returns to a backup of the old version after a finished upgrade.
-func TestMajorBackupFromBefore(t *testing.T) {
+// TestSecondRecoveryByHand checks that a recovery does not follow the timeline that an earlier attempt has archived.
+func TestSecondRecoveryByHand(t *testing.T) {
+	l := shortLife(t, "pgdg", "two-hosts")
+	defer l.reportFailure()
+	p, early := readSomeSteps(t, "backups.md", "Recovery by hand"), l.now()
+	l.check()
+	right := l.now()
+	l.mustAsk(l.application(virtualIP+":9999"), "DROP TABLE log")
+	l.everywhere(p.step(1))
+	l.everywhere(p.step(2))
+	const again = `pgproxy server stop; find "$DATA" -mindepth 1 -delete; `
+	l.mustSay("h1", p.step(3, exampleTarget, "2099-01-01 00:00:00+00")+"! pgproxy server start", "recovery ended before configured recovery target")
+	l.sh("h1", again+p.step(3, exampleTarget, early)+p.step(4)+"pgproxy server psql -c ANALYZE")
+	l.mustSay("h1", again+p.step(3, exampleTarget, right)+p.step(4), "the last replayed commit was at")
+	if err := l.checkData("h1"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// shortLife returns a cluster with the given values that has a backup of pgBackRest.
+func shortLife(t *testing.T, values ...string) *life {
 	pgtest.Long(t)
 	newDeb(t)
-	l := newLife(t, draw{"debian", "three-hosts", "pgbackrest", "locale-c", "to-18", "link-standby"})
+	l := newLife(t, append(values, "pgbackrest", "locale-c"))
 	defer l.reportFailure()
 	l.firstServer()
 	l.initAndJoin()
 	l.check()
+	return l
+}
+
+// TestMajorBackupFromBefore returns to a backup of the old version after a finished upgrade.
+func TestMajorBackupFromBefore(t *testing.T) {
+	l := shortLife(t, "debian", "three-hosts", "to-18", "link-standby")
+	defer l.reportFailure()
 	old, target := l.layout, l.now()
 	label := strings.TrimSpace(l.sh("h1", "readlink /nfs/pgbackrest/backup/main/latest"))
 	l.mustAsk(l.application(virtualIP+":9999"), "DROP TABLE log")

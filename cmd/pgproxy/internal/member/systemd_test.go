@@ -14,6 +14,14 @@ import (
 
 // TestSystemd checks that `systemctl status` names the members that a new cluster is waiting for.
 func TestSystemd(t *testing.T) {
+	awaitNotification(t, false, "STATUS=h1 is waiting for h2 and h3: a new cluster starts when all members are connected.")
+}
+
+// TestWitnessIsReadyWithoutCluster checks that `systemctl start` returns before the cluster is founded.
+func TestWitnessIsReadyWithoutCluster(t *testing.T) { awaitNotification(t, true, "READY=1") }
+
+// awaitNotification runs one of three members until it sends want to systemd.
+func awaitNotification(t *testing.T, witness bool, want string) {
 	path := filepath.Join(t.TempDir(), "notify")
 	systemd, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
@@ -30,8 +38,8 @@ backends: [{name: h1, address: "127.0.0.1:1"}]
 watchdog:
   listen: "%[2]s"
   secret_file: secret
-  members: [{name: h1, address: "%[2]s"}, {name: h2, address: "127.0.0.1:1"}, {name: h3, address: "127.0.0.1:2"}]
-`, pgtest.FreePort(t).Address(), pgtest.FreePort(t).Address())})
+  members: [{name: h1, address: "%[2]s", witness: %[3]t}, {name: h2, address: "127.0.0.1:1"}, {name: h3, address: "127.0.0.1:2"}]
+`, pgtest.FreePort(t).Address(), pgtest.FreePort(t).Address(), witness)})
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- m.run(ctx) }()
@@ -44,7 +52,6 @@ watchdog:
 	if err := systemd.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
-	const want = "STATUS=h1 is waiting for h2 and h3: a new cluster starts when all members are connected."
 	var all []string
 	for buf := make([]byte, 4096); len(all) == 0 || all[len(all)-1] != want; {
 		n, err := systemd.Read(buf)

@@ -19,7 +19,7 @@ import (
 // attemptOptions keep clients and the archive away from an attempt, and make its log readable for checkPaused. With an
 // empty archive_command, the server keeps its WAL for the next start.
 const attemptOptions = " -c listen_addresses= -c archive_command= -c archive_cleanup_command= -c primary_conninfo= -c hot_standby=on" +
-	" -c recovery_target_action=pause -c recovery_min_apply_delay=0 -c max_logical_replication_workers=0" +
+	" -c recovery_min_apply_delay=0 -c max_logical_replication_workers=0" +
 	" -c logging_collector=off -c log_destination=stderr -c log_min_messages=warning -c log_error_verbosity=default -c lc_messages=C"
 
 var (
@@ -124,6 +124,7 @@ func (r *Restore) configureAttempt(ctx context.Context) error {
 			signal, other = "recovery.signal", "standby.signal"
 		}
 	}
+	recovery["recovery_target_action"] = "pause" // This also holds if another program starts the server.
 	if r.Timeline != 0 || !namesTimeline(recovery) {
 		recovery[targetTimeline] = s.timelineValue(cmp.Or(r.Timeline, r.cluster.Timeline))
 	}
