@@ -43,6 +43,8 @@ To try another target, run the command again. It then deletes the restored files
 archive, and print the time of the last replayed commit. The server gets this host's configuration.
 It stays in recovery, archives nothing, and listens only on its socket, for "pgproxy server psql".`)
 	try.Flags().Uint32Var(&r.Timeline, "timeline", 0, "recover along this timeline instead of the cluster's")
+	try.Flags().BoolVar(&r.Unlock, "unlock", false, "end the recovery of a paused attempt without accepting it, which releases its locks")
+	try.MarkFlagsMutuallyExclusive("timeline", "unlock")
 	accept := add("accept", r.Accept, "Make the recovered data the cluster's",
 		`Promote the recovered server to an unused timeline, and admit clients. The other servers are then
 rebuilt in place. This host keeps its old data, but the restore can no longer be canceled.`)

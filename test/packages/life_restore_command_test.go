@@ -36,12 +36,17 @@ func (l *life) restore() {
 		} else {
 			l.sh(host, "unpack_backup '"+target+"'")
 		}
-		if out := l.sh(host, p.step(3)); !l.archives() {
+		out := l.sh(host, p.step(3))
+		if !l.archives() {
 			rows = l.want.changes
 		} else if !strings.Contains(out, "the last replayed commit was at") {
 			l.t.Fatalf("the attempt prints\n%swant the time of the last commit", out)
 		}
-		l.mustSay(host, "pgproxy server psql -d app -Atc 'SELECT pg_is_in_recovery(), count(*) FROM log'", fmt.Sprintf("t|%d\n", rows))
+		l.mustSay(host, "pgproxy server psql -Atc 'SELECT pg_is_in_recovery()::text'", "true")
+		if unlock := "pgproxy restore try --unlock"; strings.Contains(out, unlock) {
+			l.sh(host, unlock)
+		}
+		l.mustSay(host, "pgproxy server psql -d app -xAtc 'SELECT count(*) FROM log'", fmt.Sprintf("count|%d\n", rows))
 	}
 	early, earlyRows := l.now(), l.want.changes
 	earlyWAL := l.mustAsk(l.auditor(host), "SELECT concat_ws(' ', left(pg_walfile_name(at), 8), at) FROM pg_current_wal_lsn() at")
@@ -106,6 +111,7 @@ func TestSecondRecoveryByHand(t *testing.T) {
 // shortLife returns a cluster with the given values that has a backup of pgBackRest.
 func shortLife(t *testing.T, values ...string) *life {
 	pgtest.Long(t)
+	t.Parallel()
 	newDeb(t)
 	l := newLife(t, append(values, "pgbackrest", "locale-c"))
 	defer l.reportFailure()

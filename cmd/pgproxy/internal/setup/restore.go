@@ -22,6 +22,7 @@ type Restore struct {
 	Dialog
 	Timeline   uint32 // the timeline to follow, or 0 for the default
 	HostIsLost bool
+	Unlock     bool
 
 	server   LocalServer
 	member   *pcp.Client
@@ -195,11 +196,11 @@ func (r *Restore) Accept(ctx context.Context) error {
 	if err := r.checkRestored(ctx); err != nil {
 		return err
 	}
+	if err := r.checkTried(ctx); err != nil {
+		return err
+	}
 	promote := Step{Title: "Promote the recovered server to an unused timeline", Do: r.promote}
 	if !r.record.Promoted {
-		if err := r.checkPaused(ctx); err != nil {
-			return fmt.Errorf("no attempt is paused at its target, so run pgproxy restore try first: %w", err)
-		}
 		r.warnIfShort(ctx)
 		promote.Details = []string{r.server.lastCommit(ctx)}
 	}

@@ -19,7 +19,7 @@ import (
 // attemptOptions keep clients and the archive away from an attempt, and make its log readable for checkPaused. With an
 // empty archive_command, the server keeps its WAL for the next start.
 const attemptOptions = " -c listen_addresses= -c archive_command= -c archive_cleanup_command= -c primary_conninfo= -c hot_standby=on" +
-	" -c recovery_min_apply_delay=0 -c max_logical_replication_workers=0" +
+	" -c recovery_min_apply_delay=0 -c max_logical_replication_workers=0 -c default_transaction_read_only=on -c lock_timeout=5s" +
 	" -c logging_collector=off -c log_destination=stderr -c log_min_messages=warning -c log_error_verbosity=default -c lc_messages=C"
 
 var (
@@ -53,8 +53,11 @@ func (r *Restore) Try(ctx context.Context) error {
 	if err := r.checkRestored(ctx); err != nil {
 		return err
 	}
+	if r.Unlock {
+		return r.unlock(ctx)
+	}
 	if r.record.Promoted || exists(s.dataFile(triedFile)) && !s.recovers() {
-		return errors.New("this attempt has been promoted; repeat an interrupted pgproxy restore accept, or start again with pgproxy restore begin")
+		return errors.New("this attempt has been promoted; inspect it with pgproxy restore try --unlock, or start again with pgproxy restore begin")
 	}
 	if err := s.stopCompletely(ctx); err != nil {
 		return err
@@ -72,6 +75,34 @@ func (r *Restore) Try(ctx context.Context) error {
 	r.Printf("%s\n%s\n\nInspect the data with pgproxy server psql. Then run one of these commands:\n"+
 		"  pgproxy restore accept   to keep it\n  pgproxy restore begin    to try another target\n  pgproxy restore cancel   to go back\n",
 		cmp.Or(stoppedAt.FindString(r.attemptLog()), "no recovery target is set, so the server has replayed all WAL that it could fetch"), s.lastCommit(ctx))
+	locked, err := s.SQL(ctx, "postgres", "SELECT 1 FROM pg_locks WHERE mode = 'AccessExclusiveLock' LIMIT 1")
+	if locked != "" {
+		r.Printf("\nA transaction that commits after the target, such as a DROP TABLE, still locks its tables.\nTo read them, run pgproxy restore try --unlock.\n")
+	}
+	return err
+}
+
+// unlock promotes the attempt without accepting it. A recovery stops just before a commit, so it has replayed the locks
+// of that transaction, and only the end of the recovery releases them.
+func (r *Restore) unlock(ctx context.Context) error {
+	if err := r.checkTried(ctx); err != nil {
+		return err
+	}
+	if err := r.promote(ctx); err != nil {
+		return err
+	}
+	if err := r.startAttempt(ctx, r.checkPausedOrPromoted); err != nil {
+		return err
+	}
+	r.Printf("The recovery has ended, and all tables can be read. You can still run pgproxy restore accept, begin or cancel.\n")
+	return nil
+}
+
+// checkTried returns an error unless the attempt may be promoted.
+func (r *Restore) checkTried(ctx context.Context) error {
+	if err := r.checkPaused(ctx); err != nil && !r.record.Promoted {
+		return fmt.Errorf("no attempt is paused at its target, so run pgproxy restore try first: %w", err)
+	}
 	return nil
 }
 
@@ -228,16 +259,18 @@ func (r *Restore) checkPaused(ctx context.Context) error {
 	return errors.New(r.server.lastCommit(ctx))
 }
 
+func (r *Restore) checkPausedOrPromoted(ctx context.Context) error {
+	if err := r.checkPaused(ctx); !errors.Is(err, errGaveUp) {
+		return err
+	}
+	return nil
+}
+
 // promote leaves the attempt shut down as a primary, with the host's own settings.
 func (r *Restore) promote(ctx context.Context) error {
 	s := r.server
-	if r.record.Promoted { // An earlier run was interrupted.
-		if err := r.startAttempt(ctx, func(ctx context.Context) error {
-			if err := r.checkPaused(ctx); !errors.Is(err, errGaveUp) {
-				return err
-			}
-			return nil
-		}); err != nil {
+	if r.record.Promoted { // An earlier run may have been interrupted.
+		if err := r.startAttempt(ctx, r.checkPausedOrPromoted); err != nil {
 			return err
 		}
 	}
