@@ -322,6 +322,8 @@ func drawCommand(t *rapid.T, s *State) Command {
 		c.Host = &Host{Name: c.Backend, Removed: rapid.Bool().Draw(t, "removed")}
 	case KindClaim:
 		c.Claim = claimCommand(rapid.SampledFrom([]string{"x", "y"}).Draw(t, "token"), c.Backend, "key", 0).Claim
+	case KindBeginRestore, KindDiscardRestore, KindAcceptRestore, KindCancelRestore:
+		c.SystemID, c.Timeline, c.Forced = s.SystemID, s.Timeline+1, c.Kind == KindCancelRestore && rapid.Bool().Draw(t, "lost")
 	case KindResumeStrict, KindOutbox, KindCatchUp, KindMarks, KindRestored:
 	case KindRenameStandbys, KindImpostor:
 		c.Token = rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "token")

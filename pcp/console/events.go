@@ -205,9 +205,9 @@ func changeReason(c pcp.Change) string {
 	switch {
 	case c.Kind == "upgrade":
 		return c.Kind + " " + pcp.Brief(c.Reason)
-	case c.By != "":
+	case c.By != "" && c.Kind != "unknown":
 		return c.Kind + " by " + c.By
-	case c.Reason != "" && c.Kind == "unknown": // another tool has changed the primary
+	case c.Reason != "" && c.Kind == "unknown": // another tool or a restore has changed the primary
 		return pcp.Brief(c.Reason)
 	case c.Reason != "":
 		return c.Kind + ": " + pcp.Brief(c.Reason)
