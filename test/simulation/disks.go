@@ -24,7 +24,8 @@ const (
 // disks models the DRBD disks of h1 and h2, and checks the rules of docs/drbd.md:
 //   - D1: The two disks never both complete writes, and a disk that completes writes has all acknowledged
 //     writes.
-//   - D2: A disk that the cluster state records as current has every acknowledged write.
+//   - D2: A disk that the cluster state records as current has every acknowledged write, or is Inconsistent. DRBD does not
+//     freeze writes when it loses such a peer, so the record follows later. No keeper promotes that disk.
 //   - D3: Leases and disk commands belong to one period of ownership. They are invalid after the disk has
 //     been assigned again.
 //   - D4: A takeover does not wait indefinitely for the former owner.
@@ -163,7 +164,7 @@ func (d *disks) assert() {
 		case !h.Writes() && !current, len(h.Lacks()) == 0:
 		case h.Writes():
 			s.fail("D1: %s completes writes, and lacks %d that were acknowledged", v.name, len(h.Lacks()))
-		default:
+		case !h.Inconsistent():
 			s.fail("D2: the record calls the disk of %s current, and it lacks %d acknowledged writes", v.name, len(h.Lacks()))
 		}
 	}

@@ -82,7 +82,7 @@ func TestSchedules(t *testing.T) {
 			more = append(more, timerSeeds+kind+uint64(n)+*first)
 		}
 	}
-	for n := range count / 32 {
+	for n := range count / 16 {
 		for _, kind := range []uint64{0, guaranteedSeeds, diskSeeds} {
 			more = append(more, updateSeeds+kind+uint64(n)+*first)
 		}

@@ -378,6 +378,9 @@ func (h *Host) FailDisk() {
 // Mounted reports whether the disk is mounted on this host.
 func (h *Host) Mounted() bool { return h.mounted }
 
+// Inconsistent reports whether the disk is unusable until a resynchronization has completed.
+func (h *Host) Inconsistent() bool { return h.meta == "Inconsistent" }
+
 // Lacks returns the acknowledged writes that are missing from this host's disk.
 func (h *Host) Lacks() []int {
 	var all []int
