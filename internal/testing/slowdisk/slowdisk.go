@@ -13,6 +13,20 @@ import (
 //go:embed testdata/slow_disk.c
 var source string
 
+// DefaultFile is the file in its data directory from which a server reads its delays, unless Environment names another.
+const DefaultFile = "slow_disk"
+
+// Pages is the number of pages that a slow checkpoint writes, or a slow replay reads. It is below a quarter of
+// shared_buffers, so that a scan leaves the pages for the checkpoint.
+const Pages = 1000
+
+// These statements create a table of that many pages, make them dirty, and write that many pages of WAL.
+var (
+	CreatePages = fmt.Sprintf("CREATE TABLE IF NOT EXISTS hot WITH (fillfactor = 10) AS SELECT n, ''::char(500) FROM generate_series(1, %d) n", Pages)
+	DirtyPages  = "UPDATE hot SET n = n + 1"
+	WriteWAL    = fmt.Sprintf("SELECT count(pg_logical_emit_message(true, '', repeat('x', 970))) FROM generate_series(1, 8 * %d)", Pages)
+)
+
 // Compile writes the library to the given path.
 func Compile(library string) error {
 	gcc := exec.Command("gcc", "-O", "-shared", "-fPIC", "-o", library, "-x", "c", "-")
