@@ -54,7 +54,7 @@ ELSEWHERE = $(ALONE) $(SERVERS) $(COMPUTING) $(addprefix ./test/,packages migrat
 # make test also leaves these tests of ./proxy/session to make test-ci.
 SESSION_SIMULATIONS = ^TestFeeds$$|^Test(Pooled|Unopened|UntilWrite)Simulation$$
 
-.PHONY: all help build package release demo check test test-short lint-aside test-loops test-release release-parts ci-downloads ci-computing test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps patroni-deps hooks-deps soak lint bench chaos stress docs fuzz clean
+.PHONY: all help build package release demo check test test-short lint-aside test-loops test-release release-parts ci-downloads ci-computing test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps patroni-deps hooks-deps lives-deps soak lint bench chaos stress docs fuzz clean
 
 all: build
 
@@ -215,6 +215,14 @@ packages-deps: $(TOOLS)/nfpm
 major-deps: packages-deps
 	@scripts/install-deps.sh frameworks
 	scripts/upgrade-versions.sh bin/upgrade
+
+# The releases of Debian that a life draws, and the minor update of each one's PostgreSQL.
+lives-deps: major-deps deps-failover
+	SUITE=bullseye scripts/clean-debian.sh bin/debian-11
+	SUITE=trixie scripts/clean-debian.sh bin/debian-13
+	scripts/minor-update.sh bin/debian-11 bin/updates/13
+	scripts/minor-update.sh bin/debian bin/updates/15
+	scripts/minor-update.sh bin/debian-13 bin/updates/17
 
 # The Debian system on which the manual's hooks are tested. The test starts the receivers after it has configured them.
 hooks-deps:

@@ -125,10 +125,10 @@ part-major-faults: build major-deps
 # Each run draws other lives, unless LIFE_SEED is set. Both parts, and a second try, get the same seed.
 LIFE_SEED := $(or $(LIFE_SEED),$(shell date +%s))
 LIVES      = $(GOTEST) -timeout 40m ./test/packages -parallel 2 -life-seed $(LIFE_SEED)
-part-lives: build major-deps
+part-lives: build lives-deps
 	$(LIVES) -run '^TestLives$$/0[1-6]'
 
-part-more-lives: build major-deps
+part-more-lives: build lives-deps
 	$(LIVES) -run '^TestLives$$/(0[7-9]|1[0-2])'
 
 part-storage: build deps-test deps-failover

@@ -22,6 +22,7 @@ var refusals = []limit{
 	{having("two-hosts"), "to give up those commits", "two-hosts.md", "Taking over", "requires `--accept-loss`"},
 	{having("mount-point"), "is a mount point", "upgrades.md", "Installations that are refused", "that is a mount point"},
 	{having("two-hosts"), "add a host or a witness", "upgrades.md", "Installations that are refused", "at least three members"},
+	{having("debian-13"), "unrecognized parameter", "upgrades.md", "PostgreSQL major upgrade", "may not understand your schema"},
 }
 
 var lastingNotes = []limit{

@@ -25,6 +25,7 @@ type expected struct {
 	settings map[string]string // result of readSettings
 	timeline string            // the primary's timeline at the last change
 	shared   []string          // lines that pgproxy config show --yaml must print
+	build    string            // Debian's version of the last real minor update, until a major upgrade
 
 	// check resets these fields.
 	unloggedLost bool     // The primary has crashed or was restored.
@@ -82,6 +83,7 @@ func (l *life) check() {
 	l.checkUnlogged()
 	l.onEach("has the data", l.checkData)
 	l.compare("settings", l.checkSettings)
+	l.compare("build", l.checkBuild)
 	l.compare("files", l.checkFiles)
 	l.compare("rules", func(name string) error {
 		return errors.Join(l.checkAccess(addressOf(name)+":5432"), l.checkAccess(addressOf(name)+":9999"))
@@ -176,7 +178,7 @@ func (l *life) checkUnlogged() {
 // role, and the recovery target, which only a recovery reads.
 const settingsQuery = `SELECT name, current_setting(name) FROM pg_settings
 	WHERE (source IN ('configuration file', 'command line') AND setting <> boot_val OR name IN ('data_directory_mode', 'data_checksums', 'max_connections'))
-	AND name !~ '^(primary_|recovery_target|synchronous_standby_names|listen_addresses|unix_socket_directories|cluster_name|external_pid_file|data_directory$|(config|hba|ident)_file)'
+	AND name !~ '^(primary_|recovery_target|synchronous_standby_names|listen_addresses|unix_socket_directories|cluster_name|external_pid_file|stats_temp_directory|data_directory$|(config|hba|ident)_file)'
 	AND (name !~ '^ssl_' OR current_setting('ssl')::bool)`
 
 // readSettings returns a server's settings. The paths that differ between the versions have a placeholder.

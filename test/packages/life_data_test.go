@@ -120,8 +120,10 @@ func (l *life) application(address string) visit {
 }
 
 // auditor returns the login of a superuser directly on a host's server.
-func (l *life) auditor(name string) visit {
-	return visit{addressOf(name) + ":5432", "auditor", password, "app", l.hasTLS()}
+func (l *life) auditor(name string) visit { return l.auditorAt(addressOf(name) + ":5432") }
+
+func (l *life) auditorAt(address string) visit {
+	return visit{address, "auditor", password, "app", l.hasTLS()}
 }
 
 // ask runs a script, and returns the rows of all its statements, with "|" between the columns.

@@ -2,6 +2,7 @@ package packages
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -26,6 +27,7 @@ func sometimes(value string, n int) deck {
 // serverDecks describe the server. testdata/life/host.sh implements most values.
 var serverDecks = []deck{
 	{"debian", "pgdg", "red-hat", "own-build"},
+	{"debian-11", "debian-12", "debian-13"},
 	{"three-hosts", "three-hosts", "two-hosts"},
 	{"cp", "pgbackrest", "no-archive"},
 	{"tls-with-settings", "tls-apart", "no-tls"}, // the place of the certificate
@@ -34,7 +36,8 @@ var serverDecks = []deck{
 	sometimes("archive-shared", 6),  // with config set, and otherwise in the files
 	sometimes("rebuild-command", 8), // only with pgbackrest
 	sometimes("link-standby", 6),
-	sometimes("mount-point", 3),
+	{"mount-point", "data-volume", "data-volume", "no-mount"},
+	{"slow-checkpoint", "slow-replay", "no-slow-disks", "no-slow-disks"},
 	sometimes("linked-wal", 6),
 	sometimes("tablespace", 6),
 	sometimes("group-access", 6),
@@ -91,13 +94,21 @@ func parseDraw(text string) (draw, error) {
 // upgraded are the values that each set has in a life whose major upgrade is not refused.
 var upgraded = []string{"debian", "pgdg", "red-hat", "own-build", "cp", "pgbackrest", "linked-wal", "tablespace", "rollback", "to-17", "to-18", "link-standby"}
 
+// combinations are further kinds of lives that each set has.
+var combinations = []func(draw) bool{
+	func(d draw) bool { return d.restoresStandbys() && d.has("recover") },
+	func(d draw) bool { return d.hasSlowDisks() && d.has("leave") },
+	func(d draw) bool { return d.hasSlowDisks() && d.surelyUpgrades() },
+	draw.updatesPackages,
+}
+
 // drawSet returns the lives of a seed. Together they have every value.
 func drawSet(seed uint64) []draw {
 	for random := rand.New(rand.NewPCG(seed, 0)); ; {
 		set := dealSet(random)
 		if !slices.ContainsFunc(upgraded, func(value string) bool {
-			return !slices.ContainsFunc(set, func(d draw) bool { return d.has(value) && d.upgradable() })
-		}) && slices.ContainsFunc(set, func(d draw) bool { return d.restoresStandbys() && d.has("recover") }) {
+			return !slices.ContainsFunc(set, func(d draw) bool { return d.has(value) && d.surelyUpgrades() })
+		}) && !slices.ContainsFunc(combinations, func(f func(draw) bool) bool { return !slices.ContainsFunc(set, f) }) {
 			return set
 		}
 	}
@@ -126,27 +137,38 @@ func dealSet(random *rand.Rand) []draw {
 // deal returns a value of k for each life. Of several shuffles, it chooses the one that makes the most different
 // pairs with the values that the lives have already.
 func deal(random *rand.Rand, k deck, set []draw) (best []string) {
-	hand, most := slices.Repeat(k, setSize)[:setSize], -1
+	hand, dealt, most := slices.Repeat(k, setSize)[:setSize], holders(set), -1
 	for range 30 {
 		random.Shuffle(setSize, func(i, j int) { hand[i], hand[j] = hand[j], hand[i] })
-		pairs := map[[2]string]bool{}
-		for i, d := range set {
-			for _, value := range d {
-				pairs[[2]string{value, hand[i]}] = true
+		pairs := 0
+		for _, a := range holders(slices.Collect(slices.Chunk(draw(hand), 1))) {
+			for _, b := range dealt {
+				pairs += min(a&b, 1)
 			}
 		}
-		if len(pairs) > most {
-			best, most = slices.Clone(hand), len(pairs)
+		if pairs > most {
+			best, most = slices.Clone(hand), pairs
 		}
 	}
 	return best
+}
+
+// holders returns a bit mask for each value in the set, with one bit for each life that has the value.
+func holders(set []draw) []int {
+	masks := map[string]int{}
+	for i, d := range set {
+		for _, value := range d {
+			masks[value] |= 1 << i
+		}
+	}
+	return slices.Collect(maps.Values(masks))
 }
 
 // TestDrawsReachEveryPair checks that each seed draws every value, and that a few seeds draw every pair of values, and
 // every step directly after every other.
 func TestDrawsReachEveryPair(t *testing.T) {
 	t.Parallel()
-	const seeds = 20
+	const seeds = 40
 	all, together, adjacent := decks(), map[[2]string]bool{}, map[[2]string]bool{}
 	for seed := range uint64(seeds) {
 		set := drawSet(seed)

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/testing/slowdisk"
 )
 
 // A layout is the names and paths that one kind of installation has for one version of PostgreSQL.
@@ -23,7 +25,7 @@ func layoutOf(d draw, version int) layout {
 	switch {
 	case d.has("pgdg"):
 		y.bin, y.data, y.unit = in("/usr/pgsql-NN/bin"), in("/var/lib/pgsql/NN/data"), in("postgresql-NN")
-	case d.has("red-hat") && version > 15: // Red Hat's package would replace the old version, so the manual uses PGDG's.
+	case d.has("red-hat") && version > d.release().packaged: // Red Hat's package would replace the old version, so the manual uses PGDG's.
 		y.bin, y.data, y.unit = in("/usr/pgsql-NN/bin"), in("/var/lib/pgsql/data-NN"), "postgresql"
 	case d.has("red-hat"):
 		y.bin, y.data, y.unit = "/usr/bin", "/var/lib/pgsql/data", "postgresql"
@@ -41,8 +43,8 @@ func layoutOf(d draw, version int) layout {
 
 // script returns a shell command that runs commands with the functions and variables of testdata/life/host.sh.
 func (l *life) script(commands string) string {
-	return fmt.Sprintf("set -e; DRAW=%s V=%d BIN=%s DATA=%s CONF=%s SOCKET=%s UNIT=%s OWNER=%s SUPERUSER=%s OTHER=%s; . /nfs/host.sh; %s",
-		l.draw, l.version, l.bin, l.data, l.conf, l.socket, l.unit, l.owner, l.superuser, realOtherVersions(), commands)
+	return fmt.Sprintf("set -e; DRAW=%s PACKAGED=%d V=%d BIN=%s DATA=%s CONF=%s SOCKET=%s UNIT=%s OWNER=%s SUPERUSER=%s OTHER=%s; . /nfs/host.sh; %s",
+		l.draw, l.release().packaged, l.version, l.bin, l.data, l.conf, l.socket, l.unit, l.owner, l.superuser, realOtherVersions(), commands)
 }
 
 // sh runs commands on a host as script describes, and returns their output.
@@ -112,6 +114,11 @@ func addressOf(name string) string { return "10.77.0.1" + name[1:] }
 // connectHosts creates the networks of the client and the hosts. h4 is for the last restore.
 func (l *life) connectHosts() {
 	l.disks = newDisks(l.t)
+	if l.hasSlowDisks() {
+		if err := slowdisk.Compile(l.disks.outside(l.disks.dir + "/nfs/slow_disk.so")); err != nil {
+			l.t.Fatal(err)
+		}
+	}
 	var err error
 	if l.client, err = l.lab.Add("client", "10.77.0.50/24"); err != nil {
 		l.t.Fatal(err)
@@ -123,21 +130,29 @@ func (l *life) connectHosts() {
 	}
 }
 
+// shareMounts lets services see later mounts. systemd does that by itself only outside a container.
+const shareMounts = "mount --make-rshared /"
+
 // newHosts boots new machines on which PostgreSQL is installed in the drawn layout, and pgproxy's package is downloaded.
 func (l *life) newHosts(names ...string) {
 	deb, _ := newDeb(l.t)
 	for _, name := range names {
 		l.disks.made++
 		dir := fmt.Sprint(l.disks.dir, "/", l.disks.made)
-		l.disks.of[name] = &disk{holder: l.disks.holder, dir: dir, before: "(" + l.script("make_image") + ")"}
+		l.disks.of[name] = &disk{holder: l.disks.holder, dir: dir, before: shareMounts + "; (" + l.script("make_image") + ")"}
 		if err := os.MkdirAll(l.disks.outside(dir+"/second"), 0o755); err != nil {
 			l.t.Fatal(err)
 		}
 	}
 	l.powerOn(names...)
 	for _, name := range names {
-		l.disks.of[name].before = ""
+		l.disks.of[name].before = shareMounts
 		l.hosts[name].put(deb)
+		if l.want.build != "" && l.has("debian") {
+			l.sh(name, "dpkg -i /nfs/update/*.deb")
+		} else if l.want.build != "" {
+			l.sh(name, "update_programs")
+		}
 	}
 }
 
@@ -149,7 +164,7 @@ func (l *life) powerOn(names ...string) {
 		if err := l.lab.Host(name).Heal(); err != nil {
 			l.t.Fatal(err)
 		}
-		wait.Go(func() { booted[i] = bootFrom(l.t, l.lab.Host(name), name, debian, *l.disks.of[name]) })
+		wait.Go(func() { booted[i] = bootFrom(l.t, l.lab.Host(name), name, l.release().root, *l.disks.of[name]) })
 	}
 	wait.Wait()
 	for i, name := range names {
@@ -180,6 +195,6 @@ func (l *life) powerOff(names ...string) {
 // shutDown stops a host in order, which must stop its server too.
 func (l *life) shutDown(name string) {
 	l.hosts[name].stopUnits()
-	l.sh(name, "! ls $DATA/postmaster.pid && ! ls /disk/data/postmaster.pid") // The shutdown unmounts a mount point.
+	l.sh(name, "check_shutdown")
 	l.powerOff(name)
 }

@@ -15,9 +15,12 @@ var upgradeSteps = []string{"rollback", "major-upgrade", "finish"}
 // upgradable reports whether the manual promises pgproxy upgrade for the drawn server.
 func (d draw) upgradable() bool { return !d.has("two-hosts") && !d.has("mount-point") }
 
+// surelyUpgrades also rules out Debian 13, whose newest build of version 17 may be too new for the available build of 18.
+func (d draw) surelyUpgrades() bool { return d.upgradable() && !d.has("debian-13") }
+
 // nextLayout returns the layout after the major upgrade.
 func (l *life) nextLayout() layout {
-	if l.has("to-17") {
+	if l.has("to-17") && l.release().packaged < 17 {
 		return layoutOf(l.draw, 17)
 	}
 	return layoutOf(l.draw, 18)
@@ -29,7 +32,7 @@ func (l *life) upgradeCommand(command string) string {
 }
 
 // prepareUpgrade installs and prepares the new version on each host. It returns the command that starts the upgrade,
-// or "" if prepare was refused.
+// or "" if prepare or the rehearsal was refused.
 func (l *life) prepareUpgrade() string {
 	const page, archiving = "upgrades.md", "WAL archiving during an upgrade"
 	p := readSomeSteps(l.t, page, "PostgreSQL major upgrade")
@@ -48,6 +51,11 @@ func (l *life) prepareUpgrade() string {
 			return ""
 		}
 	}
+	if l.upgradable() && !l.surelyUpgrades() {
+		if _, done := l.command(l.primary, l.upgradeCommand(p.step(2))+" --dry-run"); !done {
+			return ""
+		}
+	}
 	if l.has("link-standby") {
 		return l.upgradeCommand(p.step(2)) + " --link-standby"
 	}
@@ -61,11 +69,11 @@ const killConversion = ` 2>&1 | while read -r line; do echo "$line"; case $line 
 // rollback makes an upgrade fail. The old primary must return with all its rows.
 func (l *life) rollback() {
 	upgrade := l.prepareUpgrade()
-	if !l.upgradable() {
+	if upgrade == "" || !l.upgradable() {
 		l.mustBeRefused(upgrade)
 		return
 	}
-	if out, _ := l.command(l.primary, upgrade+killConversion); !strings.Contains(out, "rolled back to PostgreSQL 15") {
+	if out, _ := l.command(l.primary, upgrade+killConversion); !strings.Contains(out, fmt.Sprint("rolled back to PostgreSQL ", l.version)) {
 		l.t.Fatalf("the upgrade was not rolled back:\n%s", out)
 	}
 }
@@ -84,15 +92,17 @@ var remainingWork = regexp.MustCompile(`to do: in the database (\S+), [^:]*: (.*
 
 func (l *life) majorUpgrade() {
 	upgrade := l.prepareUpgrade()
-	if !l.upgradable() {
+	if upgrade == "" || !l.upgradable() {
 		l.mustBeRefused(upgrade)
 		return
 	}
-	out, _ := l.command(l.oneOf(l.names()), upgrade)
+	out := l.plannedChange(l.oneOf(l.names()), upgrade, l.primary) // The command orders the rebuild of the standbys.
 	if strings.Contains(out, notLinked) {
 		l.t.Fatalf("the standby was rebuilt, want it linked:\n%s", out)
 	}
-	l.layout = l.nextLayout()
+	l.layout, l.want.build = l.nextLayout(), ""
+	// The value that version 13 needed is now the default.
+	delete(l.want.settings, "password_encryption")
 	if l.has("pgbackrest") { // The manual says to change pg1-path only when the old version's WAL is archived.
 		l.until("status names the command that waits for pg1-path", func() error { return l.succeeds(l.primary, "pgproxy status | grep before-archiving") })
 	}
@@ -120,8 +130,8 @@ func (l *life) majorUpgrade() {
 // finish deletes the old version, or gives up an upgrade that was refused.
 func (l *life) finish() {
 	command := l.upgradeCommand(readSomeSteps(l.t, "upgrades.md", "PostgreSQL major upgrade").step(4))
-	gone := layoutOf(l.draw, 15)
-	if l.version == 15 {
+	gone := layoutOf(l.draw, l.release().packaged)
+	if l.version == gone.version {
 		gone = l.nextLayout()
 	}
 	for _, name := range l.names() {

@@ -22,6 +22,7 @@ var lifeSteps = []lifeStep{
 	{"recover", 8, (*life).recover},
 	{"reboot", 7, (*life).reboot},
 	{"replace-host", 6, (*life).replaceHost},
+	{"leave", 5, (*life).leave},
 	{"point-in-time", 5, (*life).pointInTime},
 	{"restore", 5, (*life).restore},
 	{"minor-upgrade", 5, (*life).minorUpgrade},
@@ -37,6 +38,9 @@ func (l *life) firstServer() {
 		names = names[:2]
 	}
 	l.newHosts(names...)
+	if l.has("locale-icu") && l.version < 15 {
+		l.t.Logf("locale-icu has no effect: a database of PostgreSQL %d cannot have that provider", l.version)
+	}
 	l.sh("h1", "first_server")
 	l.createData()
 	l.changeData(addressOf("h1") + ":5432")
@@ -149,17 +153,32 @@ func (l *life) replacesEach(names []string, command string, step func()) {
 	}
 }
 
-// reboot reboots a host in order. A primary moves to another host first.
+// reboot reboots each host in turn. A primary moves to another host first.
 func (l *life) reboot() {
-	name := l.oneOf([]string{l.primary, l.oneOf(l.standbys())})
-	l.shutDown(name)
+	names := l.names()
+	for _, i := range l.random.Perm(len(names)) {
+		l.shutDown(names[i])
+		l.awaitOtherPrimary(names[i])
+		l.powerOn(names[i])
+		l.onEach("has a clean status", l.checkStatus)
+	}
+}
+
+// leave removes the primary's host from the cluster. A new machine then joins under its name.
+func (l *life) leave() {
+	name := l.primary
+	l.plannedChange(name, documented(l.t, "administration.md", "Remove a host", "sudo pgproxy leave")+" --yes", l.names()...)
+	if state := l.sh(name, "retired_state"); !strings.Contains(state, "shut down") {
+		l.t.Fatalf("rule 21: the server that has left has %q, want a clean shutdown", state)
+	}
+	l.powerOff(name)
 	l.awaitOtherPrimary(name)
-	l.powerOn(name)
+	l.joinNewMachine(name, l.oneOf(l.names()))
 }
 
 // replaceHost loses a host for good. If that leaves the standby of two hosts, status advises a takeover.
 func (l *life) replaceHost() {
-	p, lost := readProcedure(l.t, "administration.md", "Replace a host"), l.oneOf([]string{l.primary, l.oneOf(l.standbys())})
+	lost := l.oneOf([]string{l.primary, l.oneOf(l.standbys())})
 	l.powerOff(lost)
 	other := l.oneOf(l.names())
 	if l.has("two-hosts") && lost == l.primary {
@@ -175,36 +194,29 @@ func (l *life) replaceHost() {
 		l.want.effects = []string{"archive_hole"}
 	}
 	l.until(lost+" is reported as down", func() error { return l.succeeds(other, "pgproxy nodes | grep '^"+lost+" .* down '") })
-	l.newHosts(lost)
-	l.sh(lost, "prepare_standby; cd; "+p.step(2))
+	l.joinNewMachine(lost, other)
+}
+
+// joinNewMachine boots a new machine with the given name, and joins it with a token from the other host.
+func (l *life) joinNewMachine(name, other string) {
+	p := readProcedure(l.t, "administration.md", "Replace a host")
+	l.newHosts(name)
+	l.sh(name, "prepare_standby; cd; "+l.forRelease(p.step(2)))
 	token := regexp.MustCompile(`--token (\w+)`).FindStringSubmatch(l.sh(other, p.step(3)))
 	if token == nil {
 		l.t.Fatal("pgproxy token has printed no token")
 	}
-	l.sh(lost, p.step(4, "10.77.0.11", addressOf(other), "TOKEN", token[1]+" --yes"))
+	l.sh(name, p.step(4, "10.77.0.11", addressOf(other), "TOKEN", token[1]+" --yes"))
 }
 
-// minorUpgrade replaces the programs on each host. checkFiles finds a server that still runs the old ones.
+// minorUpgrade replaces the programs on all hosts at once, while a client writes. No operator restarts the servers.
 func (l *life) minorUpgrade() {
 	p := readProcedure(l.t, "upgrades.md", "PostgreSQL minor upgrade")
-	withApt, promote := p.step(1), p.step(2)
-	update := func(name string) {
-		if l.has("debian") && l.version == 15 {
-			l.hosts[name].follow("y\n", offerUpdate+"\n"+withApt)
-		} else {
-			l.sh(name, "update_programs")
-		}
-		l.until("the status is clean", func() error { return l.checkStatus(name) })
-	}
-	primary, standbys := l.primary, l.standbys()
-	for _, name := range standbys {
-		update(name)
-	}
-	if _, err := l.hosts[primary].try("", "systemctl is-active "+l.unit); err == nil {
-		l.sh(primary, strings.Replace(promote, "h2", l.oneOf(standbys), 1))
-	}
-	update(primary)
-	l.command(primary, p.step(4))
+	install, w := l.script(l.updateCommands(p.step(1))), startWriter(l.t, l.client)
+	l.all(func(_ string, m *machine) { m.runWithInput("y\n", install) })
+	l.onEach("runs the new program", l.checkFiles)
+	l.onEach("reports no problem", func(name string) error { return l.succeeds(name, p.step(2)) })
+	l.t.Logf("writes paused for %v, with the errors %v", w.stop(), w.failures())
 }
 
 // powerCut switches all hosts off at the same moment, and on again.

@@ -74,7 +74,7 @@ type life struct {
 }
 
 func newLife(t *testing.T, d draw) *life {
-	l := &life{cluster: cluster{t, map[string]*machine{}}, draw: d, layout: layoutOf(d, 15), lab: network(t), primary: "h1"}
+	l := &life{cluster: cluster{t, map[string]*machine{}}, draw: d, layout: layoutOf(d, d.release().packaged), lab: network(t), primary: "h1"}
 	l.random = rand.New(rand.NewPCG(crc64.Checksum([]byte(d.String()), crc64.MakeTable(crc64.ISO)), 0))
 	l.differences = map[string]error{}
 	t.Logf("-life %s", d)

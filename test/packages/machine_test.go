@@ -81,7 +81,7 @@ exec unshare --cgroup sh -ec '
 	echo "$NAME" >etc/hostname
 	echo "127.0.0.1 localhost $NAME" >etc/hosts
 	pivot_root . mnt
-	exec env -i container=pgproxy-test PATH=/usr/sbin:/usr/bin chroot . sh -ec "umount -l /mnt; ${BEFORE:-true}; exec /lib/systemd/systemd"
+	exec env -i container=pgproxy-test PATH=/usr/sbin:/usr/bin:/sbin:/bin chroot . sh -ec "umount -l /mnt; ${BEFORE:-true}; exec /lib/systemd/systemd"
 '`
 
 // network creates the network for the hosts of the manual, in which h1, h2 and h3 are 10.77.0.11 to
@@ -128,7 +128,7 @@ type disk struct {
 func bootFrom(t *testing.T, host *netlab.Host, name, debian string, d disk) *machine {
 	t.Helper()
 	if _, err := os.Stat(debian); err != nil {
-		t.Fatalf("no clean Debian (make packages-deps makes it): %v", err)
+		t.Fatalf("no clean Debian (make packages-deps or lives-deps makes it): %v", err)
 	}
 	lower, err := filepath.Abs(debian)
 	if err != nil {

@@ -1,5 +1,6 @@
 # shellcheck shell=sh
-# What the packages and the operator do on a host of a drawn life. life.script sets DRAW and the layout's variables.
+# What the packages and the operator do on a host of a drawn life. life.script sets DRAW, the layout's variables, and
+# PACKAGED, which is the version of PostgreSQL in the drawn release of Debian.
 # The rpm layouts are imitations on Debian: paths, units and default settings, without rpm or SELinux.
 
 WAL=/disk/wal/$V TABLESPACE=/disk/spaces/fast ARCHIVE=/nfs/archive/$V BASE=/nfs/base
@@ -8,6 +9,7 @@ has() { case ,$DRAW, in *,$1,*) ;; *) return 1 ;; esac }
 has_tls() { has tls-apart || has tls-with-settings; }
 if has group-access; then MODE=750; else MODE=700; fi
 if has tls-apart; then CERTIFICATES=/etc/pki/db; else CERTIFICATES=$CONF; fi
+if has red-hat; then VOLUME=${DATA%/*}; else VOLUME=${DATA%/*/*}; fi # It has the data directories of all versions.
 owned() { install -d -o "$OWNER" -g "$OWNER" -m $MODE "$@"; }
 
 # as_owner runs a command as the server's user, with the environment that the profile of an own build sets.
@@ -18,15 +20,16 @@ as_owner() {
 
 # make_image runs before the first boot. It turns the clean Debian into a host on which PostgreSQL $V is installed.
 make_image() {
+	case $OTHER in /tmp/*) ln -s /dev/null /etc/systemd/system/tmp.mount ;; esac # Debian 13 would hide the other versions.
 	if ! has debian; then
-		mkdir /usr/src/postgresql-15
-		mv /usr/lib/postgresql/15/* /usr/src/postgresql-15/
-		rm -r /etc/postgresql* /etc/init.d/postgresql /etc/rc?.d/*postgresql /var/lib/postgresql /var/log/postgresql /usr/lib/postgresql \
-			/usr/share/postgresql-common /usr/lib/tmpfiles.d/postgresql* /usr/lib/systemd/system/postgresql* /usr/lib/systemd/system/pg_* \
-			/usr/lib/systemd/system-generators/postgresql* /etc/systemd/system/*.wants/postgresql* /usr/sbin/pg_* /usr/bin/pg_* /etc/debian_version
+		mkdir /usr/src/postgresql
+		mv "/usr/lib/postgresql/$PACKAGED"/* /usr/src/postgresql/
+		rm -rf /etc/postgresql* /etc/init.d/postgresql /etc/rc?.d/*postgresql /var/lib/postgresql /var/log/postgresql /usr/lib/postgresql \
+			/usr/share/postgresql-common /usr/lib/tmpfiles.d/postgresql* /lib/systemd/system/postgresql* /lib/systemd/system/pg_* \
+			/lib/systemd/system-generators/postgresql* /etc/systemd/system/*.wants/postgresql* /usr/sbin/pg_* /usr/bin/pg_* /etc/debian_version
 		find /usr/bin -lname '*/pg_wrapper' -delete
-	elif [ "$V" != 15 ]; then
-		rm -r /etc/postgresql/15 /var/lib/postgresql/15
+	elif [ "$V" != "$PACKAGED" ]; then
+		rm -r "/etc/postgresql/$PACKAGED" "/var/lib/postgresql/$PACKAGED"
 	fi
 	if has own-build; then
 		userdel postgres
@@ -41,7 +44,7 @@ make_image() {
 		flock /nfs sh -c 'test -d /nfs/de_DE.utf8 || localedef -i de_DE -f UTF-8 /nfs/de_DE.utf8'
 		cp -r /nfs/de_DE.utf8 /usr/lib/locale/
 	fi
-	if ! has debian || [ "$V" != 15 ]; then install_programs; fi
+	if ! has debian || [ "$V" != "$PACKAGED" ]; then install_programs; fi
 	if ! has debian; then write_unit; fi
 	if has pgbackrest; then configure_pgbackrest; fi
 	if has linked-wal; then owned /disk/wal "$WAL"; fi
@@ -54,16 +57,40 @@ make_image() {
 		owned "${DATA%/*}" "$DATA"
 	fi
 	# Debian's cluster cannot start while its directory is empty.
-	if has debian && [ "$V" = 15 ] && has mount-point; then echo manual >"$CONF/start.conf"; fi
+	if has debian && [ "$V" = "$PACKAGED" ] && has mount-point; then echo manual >"$CONF/start.conf"; fi
+	if has data-volume; then make_volume; fi
+	if has slow-checkpoint || has slow-replay; then echo /nfs/slow_disk.so >/etc/ld.so.preload; fi
+}
+
+# make_volume moves $VOLUME to a network volume, which is attached late in each boot and hides a copy of its files. Any process of
+# PostgreSQL that runs while the volume is attached or detached is recorded in /disk/without-volume.
+make_volume() {
+	cp -a "$VOLUME" /disk/volume
+	echo "/disk/volume $VOLUME none bind,nofail,_netdev,x-systemd.requires=volume.service" >>/etc/fstab
+	record="-/bin/sh -c 'grep -sx -e postgres -e postmaster /proc/[0-9]*/comm >>/disk/without-volume'"
+	cat >/etc/systemd/system/volume.service <<-END
+		[Unit]
+		DefaultDependencies=no
+		Conflicts=shutdown.target
+		Before=shutdown.target
+		[Service]
+		Type=oneshot
+		RemainAfterExit=yes
+		ExecStart=/bin/sh -ec 'find $VOLUME -mindepth 1 -delete; cp -aT /disk/volume $VOLUME; sleep 5'
+		ExecStart=$record
+		ExecStop=$record
+	END
 }
 
 # install_programs does what the package or the build of version $V does. Like an update, it replaces each program
 # with a new file. The programs look for their libraries next to $BIN.
 install_programs() {
-	from=/usr/src/postgresql-15
-	if [ "$V" != 15 ]; then
+	from=/usr/src/postgresql
+	if [ "$V" != "$PACKAGED" ]; then
 		from=$OTHER/$V/usr/lib/postgresql/$V
 		ln -sfn "$OTHER/$V/usr/share/postgresql/$V" "/usr/share/postgresql/$V"
+		# The package would bring a newer postgresql-common than Debian 11 has.
+		if has debian; then sed -i /^stats_temp_directory/d /etc/postgresql-common/createcluster.conf; fi
 	fi
 	mkdir -p "$BIN" "${BIN%/*}/lib"
 	cp -a --remove-destination "$from"/bin/* "$BIN"
@@ -91,6 +118,11 @@ after_upgrade() {
 
 # update_programs installs a minor release without apt. The scripts of an rpm package restart an active unit.
 update_programs() {
+	if [ -e "/nfs/update/postgresql-$V.deb" ]; then
+		for package in /nfs/update/*.deb; do
+			dpkg-deb --fsys-tarfile "$package" | tar -x -C / --keep-directory-symlink --transform "s,^./usr/lib/postgresql\(/$V\)\?,./usr/src/postgresql,"
+		done
+	fi
 	install_programs
 	if has pgdg || has red-hat; then systemctl daemon-reload && systemctl try-restart "$UNIT"; fi
 }
@@ -101,7 +133,7 @@ write_unit() {
 OOMScoreAdjust=-1000
 Environment=PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj PG_OOM_ADJUST_VALUE=0
 ExecStartPre=/usr/bin/test -f \${PGDATA}/PG_VERSION"
-	file=/usr/lib/systemd/system/$UNIT.service program=$BIN/postgres
+	file=/lib/systemd/system/$UNIT.service program=$BIN/postgres
 	if has pgdg; then
 		own="$package
 Environment=PGDATA=$DATA/
@@ -110,7 +142,7 @@ Restart=on-failure
 TimeoutStartSec=0
 TimeoutStopSec=1h"
 	elif has red-hat; then
-		if [ "$V" = 15 ]; then program=$BIN/postmaster; fi
+		if [ "$V" -le 15 ]; then program=$BIN/postmaster; fi
 		own="$package
 Environment=PGDATA=$DATA
 ExecStart=$program -D \${PGDATA}
@@ -123,6 +155,7 @@ TimeoutSec=infinity"
 	cat >"$file" <<-END
 		[Unit]
 		After=network-online.target
+		$(if has data-volume; then echo "RequiresMountsFor=$VOLUME"; fi)
 		[Service]
 		Type=notify
 		User=$OWNER
@@ -164,10 +197,11 @@ archive_command() {
 
 # make_certificates creates a CA, and one certificate for all hosts.
 make_certificates() {
-	new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365'
-	$new -keyout /nfs/ca.key -out /nfs/ca.crt -subj /CN=ca
-	$new -keyout /nfs/server.key -out /nfs/server.crt -subj /CN=db -CA /nfs/ca.crt -CAkey /nfs/ca.key -addext basicConstraints=CA:FALSE \
-		-addext "subjectAltName=$(printf 'IP:10.77.0.%s,' 11 12 13 14)IP:10.77.0.100"
+	new='openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+	$new -x509 -days 365 -keyout /nfs/ca.key -out /nfs/ca.crt -subj /CN=ca
+	echo "subjectAltName=$(printf 'IP:10.77.0.%s,' 11 12 13 14)IP:10.77.0.100" >/nfs/extensions
+	$new -keyout /nfs/server.key -subj /CN=db |
+		openssl x509 -req -days 365 -CA /nfs/ca.crt -CAkey /nfs/ca.key -CAcreateserial -extfile /nfs/extensions -out /nfs/server.crt
 }
 
 install_certificates() {
@@ -193,7 +227,7 @@ first_server() {
 	set -- --no-sync --encoding UTF8 --auth-local peer --auth-host scram-sha-256
 	locale=C.UTF-8 client=host map=''
 	if has locale-german; then locale=de_DE.UTF-8; fi
-	if has locale-icu; then set -- "$@" --locale-provider icu --icu-locale sv-SE; fi
+	if has locale-icu && [ "$V" -ge 15 ]; then set -- "$@" --locale-provider icu --icu-locale sv-SE; fi
 	if has linked-wal; then set -- "$@" --waldir "$WAL"; fi
 	if has group-access; then set -- "$@" --allow-group-access; fi
 	if has debian; then
@@ -282,6 +316,8 @@ restore_all() {
 
 # check_files prints what is wrong with the server's files and programs.
 check_files() {
+	if has data-volume && ! mountpoint -q "$VOLUME"; then echo "$VOLUME is not mounted"; fi
+	if [ -s /disk/without-volume ]; then echo 'PostgreSQL has run without its volume'; fi
 	if has mount-point && ! mountpoint -q "$DATA"; then echo "$DATA is not a mount point"; fi
 	if has linked-wal; then
 		case $(readlink "$DATA/pg_wal") in /disk/wal/*) ;; *) echo "$DATA/pg_wal is not a link into /disk/wal" ;; esac
@@ -294,6 +330,26 @@ check_files() {
 	# Only the server's user may follow the link of a process. It ends in "(deleted)" if an update has replaced the program.
 	program=$(setpriv --reuid "$OWNER" --regid "$OWNER" --clear-groups readlink "/proc/$(head -n 1 "$DATA/postmaster.pid")/exe")
 	if [ "$program" != "$BIN/postgres" ]; then echo "the server runs $program"; fi
+}
+
+# check_shutdown fails if the server has outlasted the host's units or its volume. The shutdown has unmounted the volume.
+check_shutdown() {
+	if has data-volume; then DATA=/disk/volume${DATA#"$VOLUME"}; fi
+	! grep -Hs -m 1 . "$DATA/postmaster.pid" /disk/data/postmaster.pid /disk/without-volume | grep .
+}
+
+# damage prints the log lines with which a server begins crash recovery, or an agent a rebuild or a rewind.
+damage() {
+	{
+		journalctl -q --no-pager -o short-precise
+		grep -rhs --include '*.log' '' /var/log/postgresql /var/lib/pgproxy* "$VOLUME" || true # Not each layout has all of them.
+	} | sed -En '/database system (shutdown )?was interrupted|msg="(rebuild|rewind)\b/p'
+}
+
+# retired_state prints the state of the data directory that pgproxy leave has kept.
+retired_state() {
+	if has mount-point; then set -- "$DATA"; else set -- "$DATA.left"; fi
+	"$BIN/pg_controldata" "$1" | grep 'cluster state'
 }
 
 # fingerprint prints what a refused command must not change.
