@@ -122,14 +122,17 @@ part-conversion: major-deps deps-regress
 part-major-faults: build major-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajorInterrupted'
 
-# Each run draws other lives, unless LIFE_SEED is set. Both parts, and a second try, get the same seed.
+# Each run draws other lives, unless LIFE_SEED is set. All three parts, and a second try, get the same seed.
 LIFE_SEED := $(or $(LIFE_SEED),$(shell date +%s))
 LIVES      = $(GOTEST) -timeout 40m ./test/packages -parallel 2 -life-seed $(LIFE_SEED)
 part-lives: build lives-deps
-	$(LIVES) -run '^TestLives$$/0[1-6]'
+	$(LIVES) -run '^TestLives$$/0[1-4]'
 
 part-more-lives: build lives-deps
-	$(LIVES) -run '^TestLives$$/(0[7-9]|1[0-2])'
+	$(LIVES) -run '^TestLives$$/0[5-8]'
+
+part-last-lives: build lives-deps
+	$(LIVES) -run '^TestLives$$/(09|1[0-2])'
 
 part-storage: build deps-test deps-failover
 	$(GOTEST) -timeout 40m ./test/storage -skip '^TestReal'
