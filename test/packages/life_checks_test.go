@@ -252,7 +252,11 @@ func (l *life) awaitArchive() {
 	if !l.archives() {
 		return
 	}
-	segment := strings.TrimSpace(l.mustAsk(l.auditor(l.primary), "SELECT pg_walfile_name(pg_switch_wal() - 1)"))
+	query := "SELECT pg_walfile_name(pg_switch_wal() - 1)"
+	if l.version < 17 { // These versions name the previous segment at a boundary, and 13 lacks the operator.
+		query = "SELECT pg_walfile_name(pg_switch_wal())"
+	}
+	segment := strings.TrimSpace(l.mustAsk(l.auditor(l.primary), query))
 	pattern := fmt.Sprintf("/nfs/archive/%d/%s", l.version, segment)
 	if l.has("pgbackrest") {
 		pattern = fmt.Sprintf("/nfs/pgbackrest/archive/main/%d-*/*/%s-*.lz4", l.version, segment)

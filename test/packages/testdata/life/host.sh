@@ -20,6 +20,8 @@ as_owner() {
 
 # make_image runs before the first boot. It turns the clean Debian into a host on which PostgreSQL $V is installed.
 make_image() {
+	# The host shares the kernel of the machine that runs the test.
+	for unit in modules-load sysctl; do ln -s /dev/null /etc/systemd/system/systemd-$unit.service; done
 	case $OTHER in /tmp/*) ln -s /dev/null /etc/systemd/system/tmp.mount ;; esac # Debian 13 would hide the other versions.
 	if ! has debian; then
 		mkdir /usr/src/postgresql
@@ -343,7 +345,7 @@ damage() {
 	{
 		journalctl -q --no-pager -o short-precise
 		grep -rhs --include '*.log' '' /var/log/postgresql /var/lib/pgproxy* "$VOLUME" || true # Not each layout has all of them.
-	} | sed -En '/database system (shutdown )?was interrupted|msg="(rebuild|rewind)\b/p'
+	} | sed -En '/database system (shutdown )?was interrupted|Datenbanksystem wurde .*unterbrochen|msg="(rebuild|rewind)\b/p'
 }
 
 # retired_state prints the state of the data directory that pgproxy leave has kept.
