@@ -106,7 +106,7 @@ install_next_version() {
 	install_programs
 	if has debian; then pg_createcluster "$V" main --start -- --no-sync; fi
 	if has pgdg || has red-hat; then
-		(DRAW=pgdg UNIT=postgresql-$V DATA=/var/lib/pgsql/$V/data && write_unit && owned "${DATA%/*}" "$DATA")
+		(DRAW=pgdg,$DRAW UNIT=postgresql-$V DATA=/var/lib/pgsql/$V/data && write_unit && owned "${DATA%/*}" "$DATA")
 	fi
 	owned "$ARCHIVE"
 	systemctl daemon-reload
