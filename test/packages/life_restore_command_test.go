@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -100,7 +101,8 @@ func TestSecondRecoveryByHand(t *testing.T) {
 	l.everywhere(p.step(1))
 	l.everywhere(p.step(2))
 	const again = `pgproxy server stop; find "$DATA" -mindepth 1 -delete; `
-	l.mustSay("h1", p.step(3, exampleTarget, "2099-01-01 00:00:00+00")+"! pgproxy server start", "recovery ended before configured recovery target")
+	tomorrow := time.Now().AddDate(0, 0, 1).Format(time.DateTime) + "+00"
+	l.mustSay("h1", p.step(3, exampleTarget, tomorrow)+"! pgproxy server start", "recovery ended before configured recovery target")
 	l.sh("h1", again+p.step(3, exampleTarget, early)+p.step(4)+"pgproxy server psql -c ANALYZE")
 	l.mustSay("h1", again+p.step(3, exampleTarget, right)+p.step(4), "the last replayed commit was at")
 	if err := l.checkData("h1"); err != nil {
