@@ -67,11 +67,18 @@ func (l LocalServer) findPlaces(ctx context.Context) ([]place, error) {
 	add(place{Prefix: fmt.Sprintf("PG_%d_", l.Version)}, slices.AppendSeq(glob(l.DataDirectory, "pg_tblspc/*"), maps.Values(saved.Tablespaces))...)
 	for i, p := range all {
 		if exists(p.Dir) && ownerID(p.Dir) != strconv.Itoa(l.Owner.UID) || covers(all[i+1:], p.Dir) ||
-			slices.ContainsFunc(glob(p.Dir, p.Prefix+"*"), func(entry string) bool { return resolved(entry) == entry && isMountPoint(entry) }) {
+			slices.ContainsFunc(glob(p.Dir, p.Prefix+"*"), isMountedDirectory) {
 			return nil, fmt.Errorf(`%s does not belong to %s, lies in the WAL directory, or contains a mount point; see "Recovery by hand" in backups.md`, p.Dir, l.User)
 		}
 	}
 	return all, checkRoomAside(ctx, all)
+}
+
+// isMountedDirectory is like isMountPoint, but ignores links and files. On overlayfs, a file can have another device
+// than its directory.
+func isMountedDirectory(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.IsDir() && isMountPoint(path)
 }
 
 // checkRoomAside returns an error if the old data of the mount points would fill the file systems of their parents.
