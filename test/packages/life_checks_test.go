@@ -177,7 +177,8 @@ func (l *life) checkUnlogged() {
 // settingsQuery returns the settings that do not have their default. It leaves out those that belong to a host or its
 // role, and the recovery target, which only a recovery reads.
 const settingsQuery = `SELECT name, current_setting(name) FROM pg_settings
-	WHERE (source IN ('configuration file', 'command line') AND setting <> boot_val OR name IN ('data_directory_mode', 'data_checksums', 'max_connections'))
+	WHERE (source IN ('configuration file', 'command line') AND setting <> boot_val
+		OR name IN ('data_directory_mode', 'data_checksums', 'max_connections', 'shared_buffers', 'password_encryption'))
 	AND name !~ '^(primary_|recovery_target|synchronous_standby_names|listen_addresses|unix_socket_directories|cluster_name|external_pid_file|stats_temp_directory|data_directory$|(config|hba|ident)_file)'
 	AND (name !~ '^ssl_' OR current_setting('ssl')::bool)`
 

@@ -101,8 +101,6 @@ func (l *life) majorUpgrade() {
 		l.t.Fatalf("the standby was rebuilt, want it linked:\n%s", out)
 	}
 	l.layout, l.want.build = l.nextLayout(), ""
-	// The value that version 13 needed is now the default.
-	delete(l.want.settings, "password_encryption")
 	if l.has("pgbackrest") { // The manual says to change pg1-path only when the old version's WAL is archived.
 		l.until("status names the command that waits for pg1-path", func() error { return l.succeeds(l.primary, "pgproxy status | grep before-archiving") })
 	}
