@@ -163,8 +163,10 @@ func (s *stage) awaitSchema(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := s.cluster.Primary().AwaitTrue(ctx, "SELECT count(*) > 0 "+listeners); err != nil {
-		return err
+	if s.watched { // Without the event trigger, pgproxy keeps no listener.
+		if err := s.cluster.Primary().AwaitTrue(ctx, "SELECT count(*) > 0 "+listeners); err != nil {
+			return err
+		}
 	}
 	if err := s.awaitNotified(ctx); err != nil { // The marker makes the catalog outdated until its next load.
 		return err
