@@ -15,14 +15,14 @@ work=$(mktemp -d)
 trap 'rm -r "$work"' EXIT
 mkdir -p "$work"/{lists,archives}/partial
 
-# source_line LABEL PATH SUITE uses this machine's package mirror if one is configured, and Debian's default otherwise.
+# source_line LABEL SUITE uses this machine's package mirror.
 source_line() {
 	site=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Origin: Debian' "Label: $1" | sort -u | head -n 1)
-	echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${site:-http://deb.debian.org/$2} $3 main"
+	echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${site:?no apt source with the label $1 is known; run apt-get update} $2 main"
 }
 {
-	source_line Debian debian "$suite"
-	source_line Debian-Security debian-security "$suite-security"
+	source_line Debian "$suite"
+	source_line Debian-Security "$suite-security"
 } >"$work/sources.list"
 apt=(-qq -o "Dir::Etc::sourcelist=$work/sources.list" -o Dir::Etc::sourceparts=/dev/null -o "Dir::State::lists=$work/lists"
 	-o "Dir::State::status=$status" -o "Dir::Cache=$work" -o "APT::Sandbox::User=$(id -un)" -o Debug::NoLocking=true
