@@ -23,7 +23,7 @@ public class Client {
                 }
                 Thread.sleep(500);
             }
-            System.out.println("version " + kept.unwrap(PGConnection.class).getParameterStatus("server_version").split("\\.")[0]);
+            System.out.println("version " + kept.unwrap(PGConnection.class).getParameterStatus("server_version").split("\\D")[0]);
         }
     }
 }
