@@ -113,7 +113,7 @@ func (all Reports) CannotServe(member string, now time.Time, patience time.Durat
 		return ClosedText
 	}
 	if r.TurnsAway {
-		return "it does not reach the primary, and refuses writing clients so that they use another site"
+		return "it does not reach the primary"
 	}
 	if all.aloneWithoutPatroni(member, now) {
 		return "it cannot confirm Patroni's leader, while other members can"

@@ -54,6 +54,10 @@ func memberFaults(s *Snapshot) (all []Finding) {
 			if shown := public.Reports(s.Reports).CannotServe(member, s.Now, 0); shown != "" {
 				f.Public = found(f, shown).Text
 			}
+			if r.TurnsAway {
+				const effect = "; it refuses writing clients, so that they use another site"
+				f.Text, f.Public = f.Text+effect, f.Public+effect
+			}
 			all = append(all, f)
 		}
 		if r.TwoHostsFault != "" {
