@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"regexp"
 	"strings"
@@ -57,7 +58,8 @@ func (f *File) appendEntry(ctx context.Context, conn query.Conn, name string, en
 		}
 		file, err := os.OpenFile(Path(f.dir()), os.O_WRONLY|os.O_APPEND, 0)
 		if err == nil {
-			_, err = file.WriteString(pgconf.FormatLine(name, entry.Value))
+			size, _ := file.Seek(0, io.SeekEnd) // It cannot fail on a regular file.
+			_, err = file.WriteString(withinPage(pgconf.FormatLine(name, entry.Value), size))
 			err = errors.Join(err, file.Close())
 		}
 		if err != nil {
@@ -71,4 +73,14 @@ func (f *File) appendEntry(ctx context.Context, conn query.Conn, name string, en
 		now, err := f.Read()
 		return now[name] == entry, err
 	})
+}
+
+// withinPage pads a line for a file of the given size, so that it crosses no page boundary. The kernel extends a file page
+// by page, and a concurrent ALTER SYSTEM would fail on half a line.
+func withinPage(line string, size int64) string {
+	const page = 4096
+	if room := int(page - size%page); len(line) > room {
+		return strings.Repeat("\n", room) + line
+	}
+	return line
 }
