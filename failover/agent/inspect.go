@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
@@ -168,7 +166,7 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 // inspectSettings inspects a standby that refuses logins, using its configuration files and process titles.
 // It determines the standby's source, the streamed WAL position, and whether hot_standby is off.
 func (a *Agent) inspectSettings(dir string, s *inspection) {
-	settings, err := pgconf.Read(cmp.Or(a.server.ConfigFile(), filepath.Join(dir, "postgresql.conf")), autoconf.Path(dir))
+	settings, err := a.server.FileSettings()
 	if err != nil {
 		return
 	}

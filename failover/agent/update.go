@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -13,7 +12,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
@@ -42,12 +40,11 @@ func (a *Agent) checkPrograms(ctx context.Context) error {
 
 // checkTLSFiles returns an error if a certificate or key is missing. A running server does not need it, but its next start does.
 func (a *Agent) checkTLSFiles() error {
-	dir := a.server.DataDir()
-	settings, _ := pgconf.Read(cmp.Or(a.server.ConfigFile(), filepath.Join(dir, "postgresql.conf")), autoconf.Path(dir)) // postgres -C reports errors.
-	if a.cfg.StartCommand != "" || pgconf.IsOn(settings["ssl_sni"]) {                                                    // The server may use other files.
+	settings, _ := a.server.FileSettings()                            // postgres -C reports errors.
+	if a.cfg.StartCommand != "" || pgconf.IsOn(settings["ssl_sni"]) { // The server may use other files.
 		return nil
 	}
-	files := pgconf.TLSFiles(settings, dir)
+	files := pgconf.TLSFiles(settings, a.server.DataDir())
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		if err := unix.Access(files[name], unix.R_OK); err != nil {
 			return fmt.Errorf("read %s %s: %w", name, files[name], err)

@@ -1,14 +1,11 @@
 package local
 
 import (
-	"cmp"
 	"os"
 	"path/filepath"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // CreateRuntimeDirectories creates the missing directories for the server's sockets and temporary statistics, as
@@ -16,7 +13,7 @@ import (
 // agent.start_command may create them with more privileges.
 func (s *Server) CreateRuntimeDirectories() {
 	// The server reports files that cannot be read.
-	settings, _ := pgconf.Read(cmp.Or(s.ConfigFile(), filepath.Join(s.DataDir(), "postgresql.conf")), autoconf.Path(s.DataDir()))
+	settings, _ := s.FileSettings()
 	create := func(dir string, mode os.FileMode) {
 		if !filepath.IsAbs(dir) {
 			return

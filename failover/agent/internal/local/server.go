@@ -1,6 +1,7 @@
 package local
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/loginlog"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
 )
 
@@ -85,6 +87,11 @@ func (s *Server) ConfigFile() string {
 		return ""
 	}
 	return l.ConfigFile
+}
+
+// FileSettings returns the settings in postgresql.conf and postgresql.auto.conf.
+func (s *Server) FileSettings() (map[string]string, error) {
+	return pgconf.Read(cmp.Or(s.ConfigFile(), filepath.Join(s.DataDir(), "postgresql.conf")), autoconf.Path(s.DataDir()))
 }
 
 // ConfigOption returns the postgres option that names the file returned by ConfigFile, or nil if that is "".
