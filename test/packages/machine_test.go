@@ -78,6 +78,8 @@ exec unshare --cgroup sh -ec '
 	mount -t tmpfs -o mode=755 tmpfs run
 	cat proc/sys/kernel/random/uuid >dev/.boot_id # the agent recognizes a reboot by it
 	mount --bind dev/.boot_id proc/sys/kernel/random/boot_id
+	# These units would change the kernel of the computer that runs the test.
+	for unit in binfmt modules-load sysctl; do ln -sf /dev/null etc/systemd/system/systemd-$unit.service; done
 	echo "$NAME" >etc/hostname
 	echo "127.0.0.1 localhost $NAME" >etc/hosts
 	pivot_root . mnt

@@ -20,8 +20,6 @@ as_owner() {
 
 # make_image runs before the first boot. It turns the clean Debian into a host on which PostgreSQL $V is installed.
 make_image() {
-	# The host shares the kernel of the machine that runs the test.
-	for unit in modules-load sysctl; do ln -s /dev/null /etc/systemd/system/systemd-$unit.service; done
 	case $OTHER in /tmp/*) ln -s /dev/null /etc/systemd/system/tmp.mount ;; esac # Debian 13 would hide the other versions.
 	if ! has debian; then
 		mkdir /usr/src/postgresql
