@@ -3,6 +3,8 @@ package cluster
 import (
 	"strings"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
 // beforeRestore returns a cluster with the primary a on timeline 2, after the given commands.
@@ -50,6 +52,15 @@ func TestRestoreRefusals(t *testing.T) {
 		if _, err := Apply(s, c.command); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("after %v, Apply(%v) = %v, want %q", c.before, c.command, err, c.want)
 		}
+	}
+}
+
+func TestRestoreRefusesDRBD(t *testing.T) {
+	s := beforeRestore(t)
+	s.Disk = new(diskowner.Disk)
+	const want = `a DRBD disk or a server without an agent; see "Recovery by hand"`
+	if _, err := Apply(s, restoreStep(KindBeginRestore, "a")); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("Apply = %v, want %q", err, want)
 	}
 }
 

@@ -90,6 +90,41 @@ func (l *life) restore() {
 	l.want.effects = nil
 }
 
+// TestRestoreAfterARestore returns to commits that an accepted restore has discarded. Before that, the command meets a
+// cluster without a majority and a failing archive.
+func TestRestoreAfterARestore(t *testing.T) {
+	const begin = "pgproxy restore begin --yes"
+	l := shortLife(t, "pgdg", "two-hosts")
+	defer l.reportFailure()
+	p, early := readSomeSteps(t, "backups.md", "Point-in-time recovery"), l.now()
+
+	l.sh("h2", "systemctl kill --kill-who=main -s STOP pgproxy")
+	l.until("h1 refuses a restore", func() error { return l.succeeds("h1", "! "+begin+" --dry-run") })
+	l.mustSay("h1", "! "+begin, `see "Recovery by hand"`)
+	l.sh("h2", "systemctl kill --kill-who=main -s CONT pgproxy")
+	l.check()
+
+	host := l.primary
+	l.sh(host, "chmod 0 /nfs/pgbackrest")
+	l.changeData(virtualIP + ":9999")
+	segment := strings.TrimSpace(l.mustAsk(l.auditor(host), "SELECT pg_walfile_name(pg_switch_wal())"))
+	l.mustSay(host, begin, "WAL files, from "+segment)
+	l.sh(host, "chmod 700 /nfs/pgbackrest; pgproxy restore cancel --yes")
+	l.check()
+
+	right, timeline := l.now(), strings.TrimSpace(l.timeline())
+	l.mustAsk(l.application(virtualIP+":9999"), "DROP TABLE log")
+	l.mustSay(host, begin, "the server has archived all its WAL")
+	l.sh(host, p.step(2, exampleTarget, early)+"pgproxy restore try; pgproxy restore accept --yes")
+	l.onEach("has a clean status", l.checkStatus)
+	if l.checkData(host) == nil {
+		t.Fatal("the first restore has all commits, want only the early ones")
+	}
+	l.sh(host, begin+"; "+p.step(2, exampleTarget, right)+"pgproxy restore try --timeline $((0x"+timeline+")); pgproxy restore accept --yes")
+	l.check()
+	l.sh(host, "pgproxy restore finish --yes; ! ls -d $DATA.pgproxy-before-*")
+}
+
 // TestSecondRecoveryByHand checks that a recovery does not follow the timeline that an earlier attempt has archived.
 func TestSecondRecoveryByHand(t *testing.T) {
 	l := shortLife(t, "pgdg", "two-hosts")
