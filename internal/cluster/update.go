@@ -143,6 +143,8 @@ func (all Reports) updateUnsafe(s *State) string {
 			return b.Name + " is being rebuilt"
 		case l.Task != "" || all[b.Agent].Leaving:
 			return "the agent of " + b.Name + " is busy"
+		case slices.ContainsFunc(l.Shared.Rejected, func(r Rejection) bool { return r.Step == RejectedStart }):
+			return b.Name + " does not start with a shared setting"
 		case l.Update != nil && l.Storage != "":
 			return b.Name + " cannot write its files"
 		case l.Server == ServerStandby && !l.Delayed && !b.Preference.Async:

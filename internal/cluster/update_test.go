@@ -52,6 +52,7 @@ func TestPlanUpdate(t *testing.T) {
 		{"operation", func(c C) { c.Operation = &Operation{} }, ""},
 		{"rebuild", func(c C) { c.Backends[2].Recovery = &Recovery{} }, "h3 is being rebuilt"},
 		{"rewind", func(c C) { c.h3.Task = "rewind" }, "the agent of h3 is busy"},
+		{"undone setting", func(c C) { c.h2.Update, c.h2.Shared.Rejected = nil, []Rejection{{Step: RejectedStart}} }, "h2 does not start with a shared setting"},
 		{"full disk", func(c C) { c.h1.Storage = "full" }, "h1 cannot write its files"},
 		{"delayed with a spare", func(c C) { c.h2.Delayed, c.Sync = true, Sync{Num: 1, Standbys: []string{"h2"}} }, "h2"},
 		{"delayed and needed", func(c C) { c.h2.Delayed, c.Sync = true, Sync{Num: 2, Standbys: []string{"h2", "h3"}} }, "commits depend on the delayed standby h2"},
