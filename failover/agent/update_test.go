@@ -5,7 +5,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/volumes"
@@ -44,6 +46,23 @@ func TestUpdateNeedsStartFiles(t *testing.T) {
 	w.exec("h1", "ALTER SYSTEM SET ssl_cert_file = 'moved.crt'")
 	w.exec("h1", "ALTER SYSTEM SET ssl = on")
 	refuses("moved.crt")
+	const renew = "openssl req -x509 -subj /CN=db -newkey ec -pkeyopt ec_paramgen_curve:P-256 -out moved.crt "
+	for _, c := range []struct{ command, want string }{
+		{renew + "-passout pass:secret -keyout server.key", ""},
+		{renew + "-nodes -keyout server.key", ""},
+		{"chmod 640 server.key", "has the mode 0640"},
+		{"chmod 600 server.key; " + renew + "-nodes -keyout other.key", "does not match"},
+		{"true >moved.crt", "any PEM data"},
+	} {
+		if err := local.RunShell(t.Context(), c.command, h1.cfg.DataDirectory, nil, time.Minute); err != nil {
+			t.Fatal(err)
+		}
+		if c.want != "" {
+			refuses(c.want)
+		} else if err := h1.agent.checkTLSFiles(); err != nil {
+			t.Errorf("after %q, checkTLSFiles = %v, want nil", c.command, err)
+		}
+	}
 	h1.stop()
 	if err := os.WriteFile(h1.agent.server.StateFile(volumes.RecordFile), []byte(h1.agent.server.DataDir()+"\n"), 0o600); err != nil {
 		t.Fatal(err)
