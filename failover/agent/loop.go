@@ -272,12 +272,13 @@ func (l *loop) trackChanges(s inspection) {
 			case s.Clean && l.last.began.Before(l.attachedAt): // The shutdown may have preceded the attach.
 			case s.Clean:
 				l.setStopped(StoppedByOperator)
-				if !update.PackageManagerRunning() && l.a.binaryStamp() == l.binaryStamp {
-					l.binaryStamp = ""
-				}
 			default:
 				v.CrashedAgain, l.crashedAt = s.began.Sub(l.crashedAt) < cluster.CrashWindow, s.began
 			}
+		}
+		// No package has stopped the server, so a later update must not start it.
+		if v.Stopped == StoppedByOperator && l.binaryStamp != "" && !update.PackageManagerRunning() && l.a.binaryStamp() == l.binaryStamp {
+			l.binaryStamp = ""
 		}
 	}
 	switch {
