@@ -40,6 +40,7 @@ type Server struct {
 	usual      usualStart   // applies to a start without a unit
 	sockets    []string     // unix_socket_directories in the configuration files
 	volumes    volumes.List // empty on a DRBD disk, which only pgproxy may mount
+	memberDir  string       // data_dir of the host's member; empty if none is configured
 }
 
 // A usualStart is the environment and the options that the agent has recorded for the server.
@@ -167,7 +168,7 @@ func (s *Server) findVolumes(others ...string) (err error) {
 
 // checkVolumes returns an error if one of the server's volumes is not mounted.
 func (s *Server) checkVolumes() error {
-	return s.volumes.Check(filepath.Join(StateDirectory, "agent", volumes.RecordFile))
+	return s.volumes.Check(filepath.Join(cmp.Or(s.memberDir, StateDirectory), "agent", volumes.RecordFile))
 }
 
 // startOptions returns the options of a server that starts without a unit. They include the port and the socket

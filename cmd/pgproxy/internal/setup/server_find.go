@@ -80,6 +80,7 @@ func ConfiguredServer(ctx context.Context, cfg *configs.Config) (*Server, error)
 	if err != nil {
 		return nil, err
 	}
+	s.memberDir = cfg.DataDir
 	if a.Storage != nil {
 		s.volumes = nil
 	}
