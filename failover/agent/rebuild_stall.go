@@ -48,6 +48,9 @@ func (r *restorer) stallTimeout() time.Duration { return cmp.Or(r.a.stallTimeout
 func (r *restorer) report(l *cluster.Local) {
 	if r.stalled.Load() {
 		detail := fmt.Sprintf("agent.rebuild_command has transferred no data for %v; check the backup repository, or run pgproxy recover %s --from-primary", r.stallTimeout(), l.Backend)
+		if b := r.a.deps.State().Backend(l.Backend); b != nil && b.Recovery != nil && b.Recovery.InPlace {
+			detail += " --in-place"
+		}
 		l.Problems = append([]cluster.LocalProblem{{Kind: cluster.ProblemRecoveryWaits.String(), Detail: detail}}, l.Problems...)
 	}
 }

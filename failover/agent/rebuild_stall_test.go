@@ -36,3 +36,17 @@ func TestRebuildCommandStalls(t *testing.T) {
 		t.Errorf("the problems after the rebuild are %v, want no stall", l.Problems)
 	}
 }
+
+func TestRebuildCommandStallsInPlace(t *testing.T) {
+	b := newBackedUp(t, 1)
+	b.h2.stop()
+	b.h2.stallTimeout = time.Second
+	b.h2.run()
+	b.setCommand("sleep 600")
+	b.request(true)
+	b.h2.wait("the advice repeats --in-place", func(l *cluster.Local) bool {
+		return strings.HasSuffix(problem(l, cluster.ProblemRecoveryWaits), "recover h2 --from-primary --in-place")
+	})
+	b.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2", FromPrimary: true, InPlace: true})
+	b.finish()
+}
