@@ -37,8 +37,9 @@ func NewTakeoverPlan(member string, off []string, loss string, s *cluster.State)
 		}
 	}
 	standby := own.Name != s.LastPrimary()
-	add(!standby, own.Name+" stays the primary.")
-	add(standby, own.Name+" becomes the primary, unless the current primary still responds.")
+	add(s.Restore != nil, "A restore is under way, so no server is the primary until you end it.")
+	add(!standby && s.Restore == nil, own.Name+" stays the primary.")
+	add(standby && s.Restore == nil, own.Name+" becomes the primary, unless the current primary still responds.")
 	add(standby && own.Status == cluster.StatusDetached, own.Name+" is attached.")
 	add(standby && s.FailoverOff, "Automatic failover is turned on.")
 	add(s.Guarantee != nil && s.Guarantee.Rule.Strict, "Strict replication is suspended: until a standby returns, commits exist only on "+own.Name+".")
@@ -93,6 +94,10 @@ func (s *Server) takeover(ctx context.Context, r *request) error {
 		switch {
 		case !s.deps.Managed || state.BackendOf(s.deps.Member) == nil:
 			return true, r.out.end("%s has taken over; pgproxy does not promote a server here. %s", s.deps.Member, advice)
+		case state.Restoring(state.BackendOf(s.deps.Member).Name):
+			return true, r.out.end("%s has taken over; now accept or cancel its restore. %s", s.deps.Member, advice)
+		case state.Restore != nil:
+			return true, r.out.end("%s has taken over; now run pgproxy restore cancel --host-is-lost. %s", s.deps.Member, advice)
 		case s.acceptsCommits(state):
 			return true, r.out.end("%s has taken over, and %s is the primary on timeline %d. %s", s.deps.Member, state.Primary, state.Timeline, advice)
 		case time.Now().After(limit):

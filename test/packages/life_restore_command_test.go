@@ -125,6 +125,26 @@ func TestRestoreAfterARestore(t *testing.T) {
 	l.sh(host, "pgproxy restore finish --yes; ! ls -d $DATA.pgproxy-before-*")
 }
 
+// TestRestoringHostIsLost loses the majority together with a host that is moving its data aside.
+func TestRestoringHostIsLost(t *testing.T) {
+	const cancel = "pgproxy restore cancel --host-is-lost"
+	l := shortLife(t, "pgdg", "two-hosts")
+	defer l.reportFailure()
+	l.sh("h1", `pgproxy restore begin --yes; mv $DATA.pgproxy-before-*/pg_xact $DATA
+		grep -l '"aside":true' /var/lib/pgproxy/agent/*.json | xargs sed -i 's/"aside":true/"aside":false/'`)
+	l.powerOff("h1")
+	l.until("status advises a takeover", func() error { return l.succeeds("h2", "pgproxy status | grep 'run pgproxy takeover'") })
+	l.mustSay("h2", "pgproxy takeover --accept-loss --yes", cancel)
+	l.sh("h2", cancel+" --yes")
+	l.awaitOtherPrimary("h1")
+	if err := l.checkData("h2"); err != nil {
+		t.Fatal(err)
+	}
+	l.powerOn("h1")
+	l.until("h1 has rejoined", func() error { return l.succeeds("h1", "pgproxy restore finish --dry-run") })
+	l.sh("h1", "pgproxy restore finish --yes; ! ls -d $DATA.pgproxy-before-*")
+}
+
 // TestSecondRecoveryByHand checks that a recovery does not follow the timeline that an earlier attempt has archived.
 func TestSecondRecoveryByHand(t *testing.T) {
 	l := shortLife(t, "pgdg", "two-hosts")

@@ -62,14 +62,14 @@ func (r *Restore) Do(ctx context.Context, step func(context.Context) error) erro
 	defer r.member.Close()
 	r.member = r.member.Cluster(pcp.MainCluster)
 	if r.cluster, err = r.member.Restore(ctx, "show"); err != nil {
-		return fmt.Errorf("%w\nIf you cannot repair that, see \"Recovery by hand\" in backups.md", err)
+		return fmt.Errorf("%w\nFollow the advice of pgproxy status. If you cannot repair that, see \"Recovery by hand\" in backups.md", err)
 	}
 	if err := r.server.readRecord(restoreFile, &r.record); err != nil {
 		return err
 	}
 	switch node := r.cluster.Node; {
-	case node == "" && r.record.Aside:
-		// Another host may have given this one up after the promotion.
+	case node == "" && (r.record.Aside || slices.ContainsFunc(r.record.Places, place.hasOldData)):
+		// Another host may have given this one up during a move, or after the promotion.
 		r.accepted = r.record.Promoted && r.cluster.Primary == ownBackend(r.server.cfg).Name && !r.cluster.Rebuild
 		r.record = restoreRecord{Kept: slices.Concat(r.record.Kept, r.record.Places)}
 	case node == "" || r.HostIsLost:

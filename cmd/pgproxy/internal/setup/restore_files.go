@@ -31,6 +31,8 @@ func (p place) aside() string {
 	return p.Dir + ".pgproxy-before-" + p.Began.UTC().Format("20060102-150405")
 }
 
+func (p place) hasOldData() bool { return len(glob(p.aside(), "*")) > 0 }
+
 func asides(places []place) (dirs []string) {
 	for _, p := range places {
 		dirs = append(dirs, p.aside())
