@@ -88,7 +88,8 @@ func (s *spread) staysAtEast(after string) *rig.Host {
 }
 
 // readsStayLocal checks that the reads through each virtual IP run at its site. The primary may run them at first,
-// because a member that has just started must load the catalog.
+// because a member that has just started must load the catalog. No writer may be running: it can have moved to west's
+// address, whose reads then need commits that only the primary has.
 func (s *spread) readsStayLocal() {
 	s.t.Helper()
 	primary := s.primary()
@@ -184,8 +185,8 @@ func (s *spread) testKills() {
 		primary = s.staysAtEast(fmt.Sprint("kill ", round))
 		s.must(primary.Exec(ctx, "DROP TABLE "+table))
 	}
-	s.readsStayLocal()
 	finish(w)
+	s.readsStayLocal()
 }
 
 // awaitPromotable waits until the agent of h has finished its rewind, which happens about a second after the server is up.
@@ -204,8 +205,8 @@ func (s *spread) testRestart() {
 	w := s.writeOutside()
 	s.order(s.west.Hosts[0], "restart", "--yes")
 	s.staysAtEast("a restart")
-	s.readsStayLocal()
 	s.onlyEastAcknowledged(w)
+	s.readsStayLocal()
 }
 
 // testShutdown stops the primary's member as the systemd unit does during a shutdown.
@@ -221,8 +222,8 @@ func (s *spread) testShutdown() {
 	}
 	s.must(errors.Join(os.RemoveAll(marker), primary.SwitchOff(), primary.SwitchOn()))
 	s.staysAtEast("a shutdown")
-	s.readsStayLocal()
 	s.onlyEastAcknowledged(w)
+	s.readsStayLocal()
 }
 
 // onlyEastAcknowledged finishes a writer, and checks that the primary has not been at west in the meantime.
