@@ -22,7 +22,7 @@ TESTENV = $(COMPILE) PGPROXY_TEST_BINARY=$(CURDIR)/bin/pgproxy
 GOTEST  = $(TESTENV) go run ./test/secondtry $(FLAGS)
 # SHORT leaves out the long tests and fixes the seed of generated inputs.
 SHORT   = RAPID_SEED=1 $(GOTEST) -short
-# MEMORY keeps the servers' files in memory. The parts of test-all use a disk.
+# MEMORY keeps the servers' files in memory. The long tests use a disk.
 MEMORY  = TMPDIR="$$(scripts/temporary-directory.sh)"
 # LESS_GC saves CPU time in tests that do not measure memory.
 LESS_GC = GOGC=400
@@ -196,11 +196,11 @@ test-ci: build $(TOOLS)/epoll ## run what continuous integration adds to make te
 	$(GOTEST) -run TestManagedFailover ./test/clusters
 	$(GOTEST) -run 'TestRealTakeover$$' ./test/storage
 	$(MAKE) test-packages
-	$(MAKE) test-versions QUICK=-short VERSIONS='$(OTHER_VERSIONS)'
-	$(MAKE) chaos CHAOS='-for 30s -seed 1 -clocks=false'
-	$(MAKE) chaos CHAOS='-seed 1 -installation fence/own-files -faults host-lost@primary'
-	$(MAKE) chaos CHAOS='-seed 1 -installation witness/strict/three-networks -faults disk-restored@primary,reload'
-	$(MAKE) chaos CHAOS='-singles 3 -pairs 1 -parallel 4 -seed 1'
+	$(MEMORY) $(MAKE) test-versions QUICK=-short VERSIONS='$(OTHER_VERSIONS)'
+	$(MEMORY) $(MAKE) chaos CHAOS='-for 30s -seed 1 -clocks=false'
+	$(MEMORY) $(MAKE) chaos CHAOS='-seed 1 -installation fence/own-files -faults host-lost@primary'
+	$(MEMORY) $(MAKE) chaos CHAOS='-seed 1 -installation witness/strict/three-networks -faults disk-restored@primary,reload'
+	$(MEMORY) $(MAKE) chaos CHAOS='-singles 3 -pairs 1 -parallel 4 -seed 1'
 	@$(TRIED)
 
 # The tests boot a clean Debian from bin/debian in a namespace. They need root.
@@ -285,7 +285,7 @@ RUNCHAOS = $(COMPILE) go run ./test/failover/chaos -bin bin
 chaos: build ## inject faults into drawn installations and check the safety rules
 	@scripts/install-deps.sh failover
 	$(RUNCHAOS) $(or $(CHAOS),-installations 5 -crowds 1 -silences 3 -busy 2)
-	$(if $(CHAOS),,$(RUNCHAOS) -singles 30 -pairs 12 -for 10m)
+	$(if $(CHAOS),,$(MEMORY) $(RUNCHAOS) -singles 30 -pairs 12 -for 10m)
 
 docs: ## regenerate the reference pages of the manual
 	$(COMPILE) PGPROXY_UPDATE_DOCS=1 go test -vet=off -count=1 -run 'ReferencePage$$' ./cmd/pgproxy ./configs/... ./internal/diagnosis

@@ -78,7 +78,7 @@ part-versions: deps-test deps-failover other-versions
 
 MORE_VERSIONS = 14 16 19
 part-more-versions: build major-deps
-	$(MAKE) part-versions QUICK=-short OTHERS='$(MORE_VERSIONS)'
+	$(MEMORY) $(MAKE) part-versions QUICK=-short OTHERS='$(MORE_VERSIONS)'
 	for version in $(MORE_VERSIONS); do \
 		PGPROXY_POSTGRES=$(CURDIR)/bin/postgresql-$$version/bin $(MEMORY) $(SHORT) ./test/transparency || exit 1; \
 	done
