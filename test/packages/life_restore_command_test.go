@@ -121,6 +121,7 @@ func TestRestoreAfterARestore(t *testing.T) {
 		t.Fatal("the first restore has all commits, want only the early ones")
 	}
 	l.sh(host, begin+"; "+p.step(2, exampleTarget, right)+"pgproxy restore try --timeline $((0x"+timeline+")); pgproxy restore accept --yes")
+	l.want.effects = []string{"archive_hole"} // The agent's record of the archive belongs to the abandoned timeline.
 	l.check()
 	l.sh(host, "pgproxy restore finish --yes; ! ls -d $DATA.pgproxy-before-*")
 }
