@@ -53,6 +53,6 @@ ssize_t pwrite(int fd, const void *buffer, size_t size, off_t offset) {
 
 ssize_t pread(int fd, void *buffer, size_t size, off_t offset) {
 	if (in_recovery && *in_recovery)
-		delay(WAL_READ, fd, "/pg_wal/0");
+		delay(WAL_READ, fd, "/000000"); // A linked WAL directory can have any name.
 	return syscall(SYS_pread64, fd, buffer, size, offset);
 }
