@@ -81,7 +81,8 @@ func TestSignedRepositories(t *testing.T) {
 
 	const debVersion = "dpkg-query -W -f '${Version}' pgproxy"
 	apt := readProcedure(t, "repositories.md", "apt")
-	refuses(clean, "sed -i s/^Label/label/ repository/apt/InRelease", apt.step(1, "URL", url), "BADSIG")
+	// apt keeps the refused file, and would use it again if the intact one had the same time and size.
+	refuses(clean, "cd repository/apt && sed -i s/^Label/label/ InRelease && touch -d yesterday InRelease", apt.step(1, "URL", url), "BADSIG")
 	clean.run(apt.step(1, "URL", url))
 	wantVersion(clean, debVersion, "1.0.0")
 	tools.signRelease("1.0.1")
