@@ -94,10 +94,9 @@ func (s *Server) takeover(ctx context.Context, r *request) error {
 		switch {
 		case !s.deps.Managed || state.BackendOf(s.deps.Member) == nil:
 			return true, r.out.end("%s has taken over; pgproxy does not promote a server here. %s", s.deps.Member, advice)
-		case state.Restoring(state.BackendOf(s.deps.Member).Name):
-			return true, r.out.end("%s has taken over; now accept or cancel its restore. %s", s.deps.Member, advice)
 		case state.Restore != nil:
-			return true, r.out.end("%s has taken over; now run pgproxy restore cancel --host-is-lost. %s", s.deps.Member, advice)
+			return true, r.out.end("%s has taken over; now accept or cancel the restore on %s. If that host is lost, "+
+				"run pgproxy restore cancel --host-is-lost. %s", s.deps.Member, state.Restore.Backend, advice)
 		case s.acceptsCommits(state):
 			return true, r.out.end("%s has taken over, and %s is the primary on timeline %d. %s", s.deps.Member, state.Primary, state.Timeline, advice)
 		case time.Now().After(limit):
