@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/volumes"
 )
@@ -68,4 +70,21 @@ func TestUpdateNeedsStartFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	refuses("is not mounted")
+}
+
+// TestUpdateAfterAStop begins with a server that has stopped while a package manager was running.
+func TestUpdateAfterAStop(t *testing.T) {
+	a := newWorld(t, pgtest.Options{}).hosts["h1"].agent
+	installed := a.binaryStamp()
+	for stampAtStop, want := range map[string]bool{"replaced by that run": true, installed: false} {
+		// A package manager on this machine changes the result while it runs.
+		await.Until(t, "Updated is right for the program "+stampAtStop, func(context.Context) error {
+			l := &loop{a: a, binaryStamp: stampAtStop}
+			l.view.Stopped, l.view.DownSince = StoppedByOperator, time.Now()
+			for _, stamp := range []string{installed, "a later update"} {
+				l.trackChanges(inspection{Server: Server{State: cluster.ServerStopped, Clean: true}, binaryStamp: stamp})
+			}
+			return await.Equal(l.view.Updated, want)
+		})
+	}
 }

@@ -60,16 +60,14 @@ func TestMinorUpdate(t *testing.T) {
 	t.Log("the key leaves the restart to an operator, although h3 cannot stream, and h2 stays stopped")
 	s.makePrimary("h1")
 	h1.run("pgproxy config set failover.restart_after_update=false failover.synchronous=on")
-	h2.run("cp /bin/sleep /root/dpkg && systemd-run --unit other-update /root/dpkg 600 && pgproxy server stop")
+	h2.run("pgproxy server stop")
 	h1.awaitOutput("pgproxy nodes", "^h2 .* down ")
 	h2.wait("the agent has noticed the shutdown", "", "test -e /var/lib/pgproxy/agent/stopped")
-	h2.run("systemctl stop other-update")
+	h2.run(replaceProgram)
 	// As after a real update, only the next postmaster of h3 can load the WAL receiver's library.
 	const library = "/usr/lib/postgresql/15/lib/libpqwalreceiver.so"
 	h3.run("mv " + library + ` /root/library && systemd-run sh -c "tail --pid $(` + postmaster + ") -f /dev/null; mv /root/library " + library + `"`)
 	h3.run(replaceProgram)
-	h1.awaitOutput("pgproxy status", "is false on h3")
-	h2.run(replaceProgram)
 	h1.run(locally("postgres", "SELECT pg_terminate_backend(pid) FROM pg_stat_replication"))
 	h1.wait("h3 cannot return to service", "", "pgproxy detach h3 && pgproxy attach h3 && pgproxy status | grep 'is false on h3.* run pgproxy restart' && pgproxy nodes | grep '^h3 .* waiting '")
 	h1.run("pgproxy detach h2 && pgproxy restart --pending --yes")
