@@ -200,7 +200,7 @@ test-ci: build $(TOOLS)/epoll ## run what continuous integration adds to make te
 	$(MEMORY) $(MAKE) chaos CHAOS='-for 30s -seed 1 -clocks=false'
 	$(MEMORY) $(MAKE) chaos CHAOS='-seed 1 -installation fence/own-files -faults host-lost@primary'
 	$(MEMORY) $(MAKE) chaos CHAOS='-seed 1 -installation witness/strict/three-networks -faults disk-restored@primary,reload'
-	$(MEMORY) $(MAKE) chaos CHAOS='-singles 3 -pairs 1 -parallel 4 -seed 1'
+	$(MEMORY) $(MAKE) chaos CHAOS='-singles 3 -pairs 1 -parallel 2 -seed 1'
 	@$(TRIED)
 
 # The tests boot a clean Debian from bin/debian in a namespace. They need root.
