@@ -23,21 +23,26 @@ func assignAddresses(p *pass) {
 			p.holdReplicationAddress(a)
 			continue
 		}
-		holder := a.Holder
-		why := p.whyUnfitFor(holder, a.Address, p.in.timers().GiveUp(), p.patience())
-		if why == "" || p.silent(holder) {
-			continue
-		}
-		next := p.fittest(a.Address)
-		gone := holder != "" && !p.available(holder)
-		switch {
-		case !gone && p.inSameCut(a, next):
-		case next != "" && next != holder:
+		if next, why := p.nextHolder(a); next != a.Holder {
 			p.propose(cluster.Command{Kind: cluster.KindHold, Address: a.Address, Member: next, Reason: why})
-		case next == "" && gone && p.state.Epoch > 0 && !slices.Contains(p.in.Voters, holder):
-			p.propose(cluster.Command{Kind: cluster.KindHold, Address: a.Address, Reason: why})
 		}
 	}
+}
+
+// nextHolder returns the member that should hold a virtual IP for writes, and the reason if that is not a.Holder.
+func (p *pass) nextHolder(a cluster.Address) (next, why string) {
+	why = p.whyUnfitFor(a.Holder, a.Address, p.in.timers().GiveUp(), p.patience())
+	if why == "" || p.silent(a.Holder) {
+		return a.Holder, ""
+	}
+	next = p.fittest(a.Address)
+	gone := a.Holder != "" && !p.available(a.Holder)
+	switch {
+	case !gone && p.inSameCut(a, next):
+	case next != "", gone && p.state.Epoch > 0 && !slices.Contains(p.in.Voters, a.Holder):
+		return next, why
+	}
+	return a.Holder, ""
 }
 
 // available reports whether a member is a voter and is reachable.

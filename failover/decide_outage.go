@@ -77,6 +77,11 @@ func (p *pass) writeStatus() (g writeGap, failing, proven bool) {
 	}
 	for _, a := range paths {
 		if g, found := p.gapAt(a); found {
+			// A silence that moves the virtual IP was not tolerated, and the move removes the evidence of it.
+			if g.silent && a.Address != "" {
+				next, _ := p.nextHolder(a)
+				g.silent = next == a.Holder
+			}
 			gaps = append(gaps, g)
 		} else if r, ok := p.in.Reports[a.Holder]; ok && p.in.present(a.Holder) {
 			// A recent commit proves nothing if the member's next write probe has been running for a whole
