@@ -26,7 +26,8 @@ Otherwise it shows what may be lost and asks for confirmation. Without a termina
 requires --yes, which states that no other member runs. If acknowledged commits may be lost, it also
 requires --accept-loss. It keeps the cluster state and the history, promotes this host's server if
 necessary, and returns when the primary accepts commits. With failover.synchronous: strict,
-commits stop waiting for a standby until one returns.
+commits stop waiting for a standby until one returns. During a restore it promotes nothing,
+and names the command that ends the restore.
 
 The other hosts rejoin by themselves. Start them one at a time.`,
 		Args: exactArgs(),
