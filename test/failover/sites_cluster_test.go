@@ -36,7 +36,9 @@ type spread struct {
 func startSpread(t *testing.T, o rig.Options) *spread {
 	t.Helper()
 	o.Servers, o.Witness, o.OwnHostOnly = 4, true, true
-	o.Tolerance = "0s" // siteFailoverTime does not include a tolerance
+	if !o.Unlabeled {
+		o.Tolerance = "0s" // siteFailoverTime does not include a tolerance
+	}
 	in := startWithTimers(t.Context(), t, o)
 	s := &spread{pair: &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}, east: in.Sites[0], west: in.Sites[1]}
 	s.must(s.service().Exec(t.Context(), ledger.Table))

@@ -27,6 +27,7 @@ func TestSitesThree(t *testing.T) {
 		Unlabeled: true, Priority: map[string]int{"h3": 5, "h4": 5}, Sections: "failover: {synchronous: on}\n",
 	})
 	s.label()
+	s.order(s.h1, "config", "set", "failover.tolerance=0s") // see startSpread
 	s.step("virtual IPs", s.testVirtualIPs)
 	s.step("restart", s.testRestart)
 	s.step("shutdown", s.testShutdown)
@@ -38,6 +39,7 @@ func TestSitesThree(t *testing.T) {
 }
 
 // label gives the hosts of the running cluster their sites, and corrects a misspelled one. No client may notice.
+// That needs the default tolerance, because the lab's router can delay packets for longer than a heartbeat.
 func (s *spread) label() {
 	w := s.write(s.from(s.h1, s.h1.IP), 50*time.Millisecond)
 	w.SetTimeout(sitePatience)
@@ -88,11 +90,12 @@ func (s *spread) staysAtEast(after string) *rig.Host {
 }
 
 // readsStayLocal checks that the reads through each virtual IP run at its site. The primary may run them at first,
-// because a member that has just started must load the catalog. No writer may be running: it can have moved to west's
+// because a member that has just started must load the catalog. No other writer may be running: it can have moved to west's
 // address, whose reads then need commits that only the primary has.
 func (s *spread) readsStayLocal() {
 	s.t.Helper()
 	primary := s.primary()
+	w := s.write(s.from(s.h1, s.east.VIP), 50*time.Millisecond)
 	for _, site := range []*rig.Site{s.east, s.west} {
 		s.until("reads through "+site.VIP+" run at "+site.Name, func(ctx context.Context) error {
 			servers, err := s.readThrough(ctx, site)
@@ -106,6 +109,7 @@ func (s *spread) readsStayLocal() {
 			return errors.Join(err, await.Equal(len(servers) > 0, true))
 		})
 	}
+	finish(w)
 }
 
 // readThrough reads in ten new sessions through a site's virtual IP, and returns the hosts whose servers ran the reads.
