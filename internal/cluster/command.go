@@ -366,7 +366,7 @@ func (c Command) String() string {
 	case KindSetStatus:
 		fmt.Fprintf(&b, " %s", c.Status)
 		if c.Switchover {
-			b.WriteString(" for the switchover")
+			b.WriteString(" as planned")
 		}
 	case KindSetRole:
 		fmt.Fprintf(&b, " %s", c.Role)
