@@ -21,8 +21,10 @@ First switch off the hosts that you cannot reach. On the others, stop pgproxy, b
 running. A takeover while another member or primary is running can result in two primaries.
 
 The command refuses while another server responds as a primary or may have more WAL, and names that
-server. That includes a stopped server on a running host, unless you give --ignore-stopped.
-Otherwise it shows what may be lost and asks for confirmation. Without a terminal it
+server. That includes a stopped server on a running host, unless you give up its WAL with
+--accept-loss --ignore-stopped.
+
+It shows what may be lost and asks for confirmation. Without a terminal it
 requires --yes, which states that no other member runs. If acknowledged commits may be lost, it also
 requires --accept-loss. It keeps the cluster state and the history, promotes this host's server if
 necessary, and returns when the primary accepts commits. With failover.synchronous: strict,

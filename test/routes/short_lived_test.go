@@ -25,7 +25,7 @@ func TestShortLivedPasswords(t *testing.T) {
 	p.want(conn, "SELECT session_user", "reporter")
 	must(t, p.pg.Primary().Exec(t.Context(), "postgres", "ALTER ROLE reporter PASSWORD 'new'"))
 	for _, issue := range []string{"echo new", "false", "true"} {
-		adapt := strings.NewReplacer("ISSUE", issue, "/var/lib/pgproxy/service.password", password, "pgproxy reload", binary+" reload --socket "+p.Socket)
+		adapt := strings.NewReplacer("ISSUE", issue, "/var/lib/pgproxy-passwords/service", password, "pgproxy reload", binary+" reload --socket "+p.Socket)
 		if out, err := exec.Command("sh", "-c", adapt.Replace(string(script))).CombinedOutput(); (err == nil) != (issue == "echo new") {
 			t.Fatalf("the script with %q returned %v, want success only with a password: %s", issue, err, out)
 		}
