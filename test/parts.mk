@@ -18,8 +18,11 @@ TWO_HOSTS = TwoHosts|Takeover|PrimaryContinues|^TestFence
 deps-%:
 	@scripts/install-deps.sh $*
 
+# The timers of a synctest bubble share one context of the race detector, which can crash if two threads run them at once
+# (Go 1.26). The watchdog's tests have enough timers for that, so they get one thread.
 part-units: build deps-test deps-failover test-parser
-	$(RACE) $$(go list $(addprefix ./,health watchdog pcp) $(UNITS) | grep -v -e /failover/agent$$ $(NO_RACE))
+	$(RACE) $$(go list $(addprefix ./,health pcp) $(UNITS) | grep -v -e /failover/agent$$ $(NO_RACE))
+	$(RACE) -cpu 1 ./watchdog
 	$(GOTEST) $$(go list ./... | grep $(NO_RACE))
 
 part-agent: deps-test deps-failover
