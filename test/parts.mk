@@ -21,7 +21,7 @@ deps-%:
 # The timers of a synctest bubble share one context of the race detector, which can crash if two threads run them at once
 # (Go 1.26). The watchdog's tests have enough timers for that, so they get one thread.
 part-units: build deps-test deps-failover test-parser
-	$(RACE) $$(go list $(addprefix ./,health pcp) $(UNITS) | grep -v -e /failover/agent$$ $(NO_RACE))
+	$(RACE) $$(go list $(addprefix ./,health pcp) $(UNITS) | grep -v -e /failover/agent$$ -e /watchdog$$ $(NO_RACE))
 	$(RACE) -cpu 1 ./watchdog
 	$(GOTEST) $$(go list ./... | grep $(NO_RACE))
 
