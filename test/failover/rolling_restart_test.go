@@ -188,9 +188,12 @@ func TestRestartThreeServers(tt *testing.T) {
 	undo = t.edit("max_connections = 90", h3)
 	t.restart(false, "make the change on every server")
 	undo()
+	undo = t.edit("ssl = on\nssl_cert_file = 'missing.crt'", h3)
+	t.restart(false, "read ssl_cert_file")
+	undo()
 
 	// The checks do not find this error, so the standby fails to start.
-	undo = t.edit("ssl = on\nssl_cert_file = 'missing.crt'", h3)
+	undo = t.edit("unix_socket_group = 'missing'", h3)
 	t.restart(false, "step 2 of 3 failed")
 	undo()
 	first, err := h2.Query(t.Context(), "SELECT pg_postmaster_start_time()::text")
