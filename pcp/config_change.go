@@ -220,11 +220,11 @@ func (d *Deps) askShared(ctx context.Context, member, verb string, doc *cluster.
 	return v
 }
 
-// presentMembers returns the sorted names of the members that are in contact with the leader.
+// presentMembers returns the sorted names of the members that are, or may be, in contact with the leader.
 func (s *Server) presentMembers() (present []string) {
 	w := s.deps.Watchdog()
 	for _, m := range w.Members {
-		if w.present(m.Name) || m.Name == s.deps.Member {
+		if w.present(m.Name) || m.State == stateUnknown || m.Name == s.deps.Member {
 			present = append(present, m.Name)
 		}
 	}

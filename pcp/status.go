@@ -3,6 +3,7 @@ package pcp
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -121,9 +122,12 @@ func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.
 	if d.FenceError != nil {
 		s.FenceError = d.FenceError()
 	}
+	// If the leader has not answered, only its own state is known, and it would seem to be the only voter.
+	known := !slices.ContainsFunc(w.Members, func(m MemberStatus) bool { return m.State == stateUnknown })
 	for _, m := range w.Members {
 		lost := m.State == stateLost
-		s.Members = append(s.Members, diagnosis.Member{Name: m.Name, Lost: lost, Tolerated: m.Tolerated, Votes: lost && !m.NoVote || w.present(m.Name)})
+		votes := known && (lost && !m.NoVote || w.present(m.Name))
+		s.Members = append(s.Members, diagnosis.Member{Name: m.Name, Lost: lost, Tolerated: m.Tolerated, Votes: votes})
 	}
 	return s, w
 }

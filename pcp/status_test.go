@@ -61,6 +61,20 @@ func TestLostMemberWithoutVote(t *testing.T) {
 	}
 }
 
+// TestLeaderWithoutStatus has a leader that has not answered yet, so the other members are neither present nor absent.
+func TestLeaderWithoutStatus(t *testing.T) {
+	d := newFixture(t).deps
+	d.Watchdog = func() WatchdogStatus {
+		return WatchdogStatus{Members: []MemberStatus{{Name: "h2", State: stateLeader}, {Name: "h3", State: stateUnknown}}}
+	}
+	if s, _ := d.snapshot(t.Context(), time.Now); s.Members[0].Votes || s.Members[1].Votes {
+		t.Errorf("the members are %+v, want no known vote", s.Members)
+	}
+	if got := (&Server{deps: d}).presentMembers(); len(got) != 2 {
+		t.Errorf("a change of the configuration is checked by %v, want h2 and h3", got)
+	}
+}
+
 func TestAdviceNamesBestStandby(t *testing.T) {
 	state, seen := new(cluster.State), map[string]cluster.Observation{}
 	for name, end := range map[string]cluster.LSN{"h2": 1, "h3": 2, "h4": 3} {

@@ -51,7 +51,7 @@ type Member struct {
 	Lost bool
 	// Tolerated is true if the leader still waits for the lost member.
 	Tolerated bool
-	// Votes is true if the member counts toward the majority.
+	// Votes is true if the member counts toward the majority. It is false for all members while their states are unknown.
 	Votes bool
 }
 
