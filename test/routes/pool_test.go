@@ -2,9 +2,12 @@ package routes
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -96,18 +99,27 @@ func TestReloadChangesPoolMode(t *testing.T) {
 
 // TestBoundedSessionPoolWithStandby checks that connections to a standby never keep a client from working.
 func TestBoundedSessionPoolWithStandby(t *testing.T) {
-	p := start(t, 1, proxytest.Options{Sections: "pool: {wait: 1m}\nroutes: [{database: app, user: anna, pool: {size: 1, bounded: true}}]\n"})
-	const write, read = "INSERT INTO t VALUES (1)", "SELECT pg_is_in_recovery()"
-	must(t, p.pg.WaitForCatchup(t.Context()))
-	reader, writer := p.connect("app", "anna"), p.connect("app", "anna")
-	p.want(reader, "/* pgproxy: standby */ "+read, "t")
+	p := start(t, 1, proxytest.Options{
+		Balance:  "consistency: eventual", // The writer's read must choose the standby, even if that has not replayed the write.
+		Sections: "pool: {wait: 1m}\nroutes: [{database: app, user: anna, pool: {size: 1, bounded: true}}]\n",
+	})
+	const write, read = "INSERT INTO t VALUES (1)", "/* pgproxy: standby */ SELECT pg_is_in_recovery()"
+	// The hint is only a preference. A reader that has got the primary's only connection must give it back.
+	var reader *pgconn.PgConn
+	await.Until(t, "a client reads from the standby", func(ctx context.Context) error {
+		reader = p.connect("app", "anna")
+		if err := await.Equal(p.run(reader, read), "t"); err != nil {
+			return errors.Join(err, reader.Close(ctx))
+		}
+		return nil
+	})
+	writer := p.connect("app", "anna")
 	p.want(writer, write, "")
-	must(t, p.pg.WaitForCatchup(t.Context()))
 
 	// The reader fills the standby's pool, so the writer reads from the primary without waiting.
 	soon, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	if _, err := writer.Exec(soon, "/* pgproxy: standby */ "+read).ReadAll(); err != nil {
+	if _, err := writer.Exec(soon, read).ReadAll(); err != nil {
 		t.Errorf("the read of a client that has the primary's connection: %v", err)
 	}
 	_ = writer.Close(t.Context())
