@@ -65,6 +65,8 @@
 //	handleViolation        cancels one statement or ends    enforceLimits              when done; enforceLimits
 //	                       one session                                                 waits for it
 //	notifyCommitWaits      explains waiting commits         a timer                    after the last session
+//	relieveStandbys        moves reads from the queue of    a timer, while the pool    after the last session
+//	                       a full standby                   has a queue
 //
 // The packages below have their own goroutines. The pool owns a server connection while it is idle or being reset. A
 // session owns it from acquire to release, and during that time only cancel requests and signals

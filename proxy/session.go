@@ -70,8 +70,6 @@ type clientSession struct {
 		lingerTimerRunning bool // true while a goroutine (endLinger) waits for lingerUntil
 		parkTimerRunning   bool // true while a timer is due to call parkIdleTx
 
-		standbyTimerRunning bool // true while a timer is due to call checkStandbyQueue
-
 		rerouted   bool // true if the destination of the session's route has changed, so that the session must end
 		cancelling bool // true while client input is blocked to cancel a timed-out statement
 	}

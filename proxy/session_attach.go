@@ -39,7 +39,6 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 			if !s.enqueue(want.Conn) {
 				s.beginAttach(want.Conn.Slot, want.Conn.Standby, nil)
 			}
-			s.watchStandbyQueue(fullStandbyWait)
 		}
 	}
 	if want.Shown.Number > 0 {

@@ -14,10 +14,10 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestReadLeavesFullStandby queues reads for h2, whose only connection is in use, and then lets another server take reads.
-func TestReadLeavesFullStandby(t *testing.T) {
-	t.Parallel()
-	l := &readers{leased: newLeased(t, 2, func(cfg *Config, s *Server) {
+// newSmallPools returns a cluster with pools of one connection, in which only h2 has a weight. setWeights changes the
+// weights of the other servers.
+func newSmallPools(t *testing.T) (l *readers, setWeights func(h1, h3 int)) {
+	l = &readers{leased: newLeased(t, 2, func(cfg *Config, s *Server) {
 		cfg.Pool.Mode, cfg.Pool.Size, cfg.Listen.ReadOnly = pool.Transaction, 1, "127.0.0.1:0"
 		cfg.Balance.Consistency = lb.ConsistencyEventual
 		if s == nil {
@@ -31,18 +31,31 @@ func TestReadLeavesFullStandby(t *testing.T) {
 			return all
 		}
 	})}
-	setWeights := func(h1, h3 int) {
+	setWeights = func(h1, h3 int) {
 		l.change(func(s *cluster.State) { s.Backend("h1").Weight, s.Backend("h3").Weight = h1, h3 })
 		await.Until(t, "the routing has the weights", func(context.Context) error {
 			return await.Equal(weightsOf(l.cluster.Routing.Load()), weights{int32(h1), int32(1 + h3)})
 		})
 	}
 	setWeights(0, 0)
-	reader, report := l.reader(), l.client()
+	return l, setWeights
+}
+
+// fillStandby takes the only connection to h2 until the test ends.
+func fillStandby(t *testing.T, l *readers) {
+	report := l.client()
 	if _, err := report.Exec(t.Context(), "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"); err != nil {
 		t.Fatal(err)
 	}
 	value(t, report, "SELECT count(*) FROM t")
+}
+
+// TestReadLeavesFullStandby queues reads for the full standby, and then lets another server take reads.
+func TestReadLeavesFullStandby(t *testing.T) {
+	t.Parallel()
+	l, setWeights := newSmallPools(t)
+	reader := l.reader()
+	fillStandby(t, l)
 	for i, c := range []struct {
 		conn   *pgx.Conn
 		hint   string
@@ -67,7 +80,7 @@ func TestReadLeavesFullStandby(t *testing.T) {
 			setWeights(1, 0)
 		}
 		waiter.locked(func() {
-			if waiter.leaveFullStandby() {
+			if waiter.redirectRead(l.cluster.Pools.Vacancies()) {
 				t.Errorf("read %d left the queue, want it to stay while no other server is eligible", i)
 			}
 		})
@@ -79,6 +92,24 @@ func TestReadLeavesFullStandby(t *testing.T) {
 				t.Errorf("read %d ran on %s with error %v, want %s", i, got, err, c.want)
 			}
 		})
+	}
+}
+
+// TestCrowdLeavesFullStandby queues more reads than move at once, and than the other server has connections.
+func TestCrowdLeavesFullStandby(t *testing.T) {
+	t.Parallel()
+	l, setWeights := newSmallPools(t)
+	fillStandby(t, l)
+	var reads []<-chan error
+	for range 3 * movesAtOnce {
+		reads = append(reads, execLater(t, l.client(), "SELECT n FROM t"))
+	}
+	await.Until(t, "the reads are queued", func(context.Context) error { return await.Equal(l.cluster.Pools.Queued(), len(reads)) })
+	setWeights(0, 1)
+	for i, done := range reads {
+		if err := <-done; err != nil {
+			t.Errorf("read %d failed with %v, want it to run on h3", i, err)
+		}
 	}
 }
 

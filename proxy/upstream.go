@@ -133,6 +133,7 @@ func (u *Upstream) runBackground(ctx context.Context) {
 	wg.Go(func() { u.enforceLimits(ctx) })
 	wg.Go(func() { u.notifyCommitWaits(ctx) })
 	wg.Go(func() { u.followLineage(ctx) })
+	wg.Go(func() { u.relieveStandbys(ctx) })
 	u.cluster.Run(ctx)
 }
 

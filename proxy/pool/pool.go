@@ -69,6 +69,8 @@ type Pool struct {
 	background sync.WaitGroup // goroutines that reset, close or open connections, or check a server
 	wake       notify.Signal  // makes Run start another iteration
 
+	standbyQueued notify.Signal // see StandbyQueued
+
 	mu struct {
 		poolLock
 		cfg    Settings
@@ -156,7 +158,7 @@ func New(cfg Settings, deps Deps) *Pool {
 	if deps.WaitedIn == nil {
 		deps.WaitedIn = func(_ int, d time.Duration) { deps.Waited(d) }
 	}
-	p := &Pool{deps: deps, wake: notify.NewSignal()}
+	p := &Pool{deps: deps, wake: notify.NewSignal(), standbyQueued: notify.NewSignal()}
 	p.mu.cfg = cfg
 	p.mu.byName, p.mu.arrivals = make(map[string]*backendPool), 1<<32
 	return p

@@ -57,6 +57,9 @@ func (bp *backendPool) enqueue(w *Waiter) {
 	bp.parent.advanceIfUrgent(w)
 	w.state, w.at = awaitsConn, insert(&up.waiting, w)
 	bp.parent.queued.Add(1)
+	if !bp.primary {
+		bp.parent.standbyQueued.Set()
+	}
 }
 
 // addWaiter associates w with this backend pool and returns its user pool. It does not insert w into a list.
@@ -300,26 +303,6 @@ func (p *Pool) Crowded(r *Request, backends ...string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.ContainsFunc(backends, func(name string) bool { return p.userPoolOn(name, r.User).crowded() })
-}
-
-// HasQueue reports whether requests of r's database and user are waiting for room on the backend.
-func (p *Pool) HasQueue(backend string, r *Request) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	up := p.userPoolOn(backend, r.User)
-	return up != nil && up.waiting.Len() > 0
-}
-
-// HasRoom reports whether the backend has an idle connection for r's database and user, or the limits allow a new one.
-func (p *Pool) HasRoom(backend string, r *Request) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	bp := p.mu.byName[backend]
-	if bp == nil || bp.backoff.active {
-		return false
-	}
-	up := bp.userPool(r.User)
-	return up.waiting.Len() == 0 && (len(up.idle) > 0 || bp.exceededBound(up, 1) == boundNone)
 }
 
 // ServesMore reports whether another session of the given user can probably be served without a new server
