@@ -32,12 +32,11 @@ func (s *clientSession) redirectRead(vacancies pool.Vacancies) bool {
 	if s.client.readOnly {
 		full = e.readBackend
 	}
-	withRoom := vacancies[pool.QueueID{Backend: full, User: s.client.request().User}]
-	if r == nil || len(withRoom) == 0 {
+	if r == nil || !vacancies.HasQueue(full, s.client.request().User) {
 		return false
 	}
 	if s.client.readOnly {
-		name, ok := s.serverWithRoom(s.readOnlyStandbys(r), withRoom)
+		name, ok := s.claimRoom(s.readOnlyStandbys(r), vacancies)
 		if ok {
 			e.readBackend = name
 		}
@@ -51,19 +50,19 @@ func (s *clientSession) redirectRead(vacancies pool.Vacancies) bool {
 		if hint == lb.ToStandby || e.redirectTarget != "" || s.cluster.Availability() != upstream.PrimaryOpen {
 			eligible = r.Standbys
 		}
-		if name, ok = s.serverWithRoom(eligible, withRoom); ok && e.readBackend == full {
+		if name, ok = s.claimRoom(eligible, vacancies); ok && e.readBackend == full {
 			e.setReadBackend(r, name)
 		}
 		return name, ok
 	})
 }
 
-// serverWithRoom returns the first of the servers that takes reads and is named in withRoom. The name of the
-// primary is "". s.mu must be held.
-func (s *clientSession) serverWithRoom(servers []lb.Candidate, withRoom []string) (name string, ok bool) {
+// claimRoom claims a vacancy on the first of the servers that takes reads and has one, and returns its name. The name of
+// the primary is "". s.mu must be held.
+func (s *clientSession) claimRoom(servers []lb.Candidate, vacancies pool.Vacancies) (name string, ok bool) {
 	i := slices.IndexFunc(servers, func(c lb.Candidate) bool {
 		avoided := c.Name == s.env.avoided && s.env.time() < s.env.avoidedUntil
-		return c.Weight > 0 && !avoided && slices.Contains(withRoom, c.Name)
+		return c.Weight > 0 && !avoided && vacancies.Claim(c.Name, s.client.request().User)
 	})
 	if i < 0 || servers[i].Primary {
 		return "", i >= 0
@@ -71,9 +70,9 @@ func (s *clientSession) serverWithRoom(servers []lb.Candidate, withRoom []string
 	return servers[i].Name, true
 }
 
-// waitsSince reports whether the session has been waiting for a server connection since the monotonic time cutoff or
-// longer. It needs no lock.
-func (s *clientSession) waitsSince(cutoff int64) bool {
+// hasWaitedLong reports whether the session has waited fullStandbyWait for a server connection at the monotonic time
+// now. It needs no lock.
+func (s *clientSession) hasWaitedLong(now int64) bool {
 	since := s.io.waitsSince.Load()
-	return since != 0 && since <= cutoff
+	return since != 0 && now-since >= int64(fullStandbyWait)
 }

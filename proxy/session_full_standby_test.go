@@ -95,21 +95,44 @@ func TestReadLeavesFullStandby(t *testing.T) {
 	}
 }
 
-// TestCrowdLeavesFullStandby queues more reads than move at once, and than the other server has connections.
+// TestCrowdLeavesFullStandby queues many reads for the full standby. They must pass through the only connection to h3,
+// without forming a queue there.
 func TestCrowdLeavesFullStandby(t *testing.T) {
 	t.Parallel()
+	const crowd = 20
 	l, setWeights := newSmallPools(t)
 	fillStandby(t, l)
 	var reads []<-chan error
-	for range 3 * movesAtOnce {
+	for range crowd {
 		reads = append(reads, execLater(t, l.client(), "SELECT n FROM t"))
 	}
-	await.Until(t, "the reads are queued", func(context.Context) error { return await.Equal(l.cluster.Pools.Queued(), len(reads)) })
+	await.Until(t, "the reads are queued", func(context.Context) error {
+		return errors.Join(await.Equal(l.cluster.Pools.Queued(), crowd), await.Equal(len(l.longWaiters()), crowd))
+	})
+	waiters, vacancies := l.longWaiters(), l.cluster.Pools.Vacancies()
 	setWeights(0, 1)
+	moved := 0
+	for _, s := range waiters {
+		s.locked(func() {
+			if s.leaveFullStandby(vacancies) {
+				moved++
+			}
+		})
+	}
+	if moved > 1 {
+		t.Errorf("%d reads moved to a server with room for one, want at most 1", moved)
+	}
 	for i, done := range reads {
 		if err := <-done; err != nil {
-			t.Errorf("read %d failed with %v, want it to run on h3", i, err)
+			t.Errorf("read %d failed with %v, want no error", i, err)
 		}
+	}
+	for _, s := range waiters {
+		s.locked(func() {
+			if got := s.client.lastServer.backend; got != "h3" {
+				t.Errorf("the read of session %d ran on %s, want h3", s.id, got)
+			}
+		})
 	}
 }
 

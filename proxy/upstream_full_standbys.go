@@ -9,63 +9,77 @@ import (
 
 const (
 	// fullStandbyWait is how long a read waits in the queue of a standby before it may move to a server with room, and
-	// the interval of the checks. Shorter waits are normal in a busy pool, and must not override the weights.
+	// the interval of the search for such reads. Shorter waits are normal in a busy pool, and must not override the weights.
 	fullStandbyWait = 100 * time.Millisecond
-	// A moved read reaches its new server only after a turn of its event loop. After movesAtOnce moves, a check therefore
-	// pauses for movePause and looks for room again. Otherwise one idle connection would attract the whole queue.
-	movesAtOnce = 8
-	movePause   = time.Millisecond
+	// While reads have waited that long, offersAtOnce of them look for room after each offerInterval. This bounds the CPU
+	// time that a crowd can cause, and refills a server soon after it has answered the reads that moved before.
+	offerInterval = 5 * time.Millisecond
+	offersAtOnce  = 128
 )
 
 // relieveStandbys moves reads from the queues of full standbys to servers with room, until ctx is canceled. One
-// goroutine checks for all sessions, because a timer for each waiting read doubles the CPU time of a crowd.
+// goroutine does this for all sessions, because a timer for each waiting read doubles the CPU time of a crowd.
 func (u *Upstream) relieveStandbys(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-u.cluster.Pools.StandbyQueued():
-		}
-		for queued := true; queued; queued = u.cluster.Pools.Queued() > 0 {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(fullStandbyWait):
-			}
-			u.moveWaitingReads()
+			u.relieveWhileQueued(ctx)
 		}
 	}
 }
 
-// moveWaitingReads offers the servers with room to each session that has waited for fullStandbyWait. It looks at no
-// session while all servers are full.
-func (u *Upstream) moveWaitingReads() {
-	vacancies := u.cluster.Pools.Vacancies()
-	if len(vacancies) == 0 {
-		return
+// relieveWhileQueued returns when the pool has no queue left, or ctx is canceled.
+func (u *Upstream) relieveWhileQueued(ctx context.Context) {
+	search := time.NewTicker(fullStandbyWait)
+	defer search.Stop()
+	var waiting []*clientSession
+	for {
+		var offer <-chan time.Time
+		if len(waiting) > 0 {
+			offer = time.After(offerInterval)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-search.C:
+			if u.cluster.Pools.Queued() == 0 {
+				return
+			}
+			waiting = u.longWaiters()
+		case <-offer:
+			waiting = u.offerRoom(waiting)
+		}
 	}
-	moved, cutoff := 0, monotonic.Now()-int64(fullStandbyWait)
-	for _, s := range u.waitingSince(cutoff) {
+}
+
+// offerRoom lets the first of the sessions look for a server with room. It returns those that may still be waiting, in the
+// order of their next turns.
+func (u *Upstream) offerRoom(waiting []*clientSession) []*clientSession {
+	vacancies, now := u.cluster.Pools.Vacancies(), monotonic.Now()
+	for range min(offersAtOnce, len(waiting)) {
+		if vacancies.Empty() {
+			break
+		}
+		s := waiting[0]
+		waiting = waiting[1:]
 		s.locked(func() {
-			if s.waitsSince(cutoff) && s.leaveFullStandby(vacancies) {
-				moved++
+			if s.hasWaitedLong(now) && !s.leaveFullStandby(vacancies) {
+				waiting = append(waiting, s)
 			}
 		})
-		if moved == movesAtOnce {
-			time.Sleep(movePause)
-			if moved, vacancies = 0, u.cluster.Pools.Vacancies(); len(vacancies) == 0 {
-				return
-			}
-		}
 	}
+	return waiting
 }
 
-// waitingSince returns the sessions for which waitsSince is true, in no particular order.
-func (u *Upstream) waitingSince(cutoff int64) (waiting []*clientSession) {
+// longWaiters returns the sessions that have waited fullStandbyWait for a server connection, in no particular order.
+func (u *Upstream) longWaiters() (waiting []*clientSession) {
+	now := monotonic.Now()
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, s := range u.mu.byID {
-		if s.waitsSince(cutoff) {
+		if s.hasWaitedLong(now) {
 			waiting = append(waiting, s)
 		}
 	}

@@ -77,10 +77,15 @@ type userPool struct {
 func (bp *backendPool) userPool(key User) *userPool {
 	up := bp.users[key]
 	if up == nil {
-		up = &userPool{key: key, pool: bp, sizing: bp.parent.sizingFor(key), limit: limitIndex(bp.parent.mu.cfg.Limits, key)}
+		up = bp.newUserPool(key)
 		bp.users[key] = up
 	}
 	return up
+}
+
+// newUserPool returns an empty user pool, without adding it to bp.
+func (bp *backendPool) newUserPool(key User) *userPool {
+	return &userPool{key: key, pool: bp, sizing: bp.parent.sizingFor(key), limit: limitIndex(bp.parent.mu.cfg.Limits, key)}
 }
 
 // take removes and returns the best idle connection for r, or nil. It prefers recently used connections, so
