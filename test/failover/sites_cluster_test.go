@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	siteFailoverTime = 10 * time.Second // writes must return within this time after the loss of a site
+	siteFailoverTime = 10 * time.Second // writes must return within this time after the loss of a site, with a tolerance of 0 s
 	clientTimeout    = 2 * time.Second  // of a login at one address, and of a statement
 	sitePatience     = 90 * time.Second
 )
@@ -36,9 +36,6 @@ type spread struct {
 func startSpread(t *testing.T, o rig.Options) *spread {
 	t.Helper()
 	o.Servers, o.Witness, o.OwnHostOnly = 4, true, true
-	if !o.Unlabeled {
-		o.Tolerance = "0s" // siteFailoverTime does not include a tolerance
-	}
 	in := startWithTimers(t.Context(), t, o)
 	s := &spread{pair: &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}, east: in.Sites[0], west: in.Sites[1]}
 	s.must(s.service().Exec(t.Context(), ledger.Table))

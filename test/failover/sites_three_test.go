@@ -27,7 +27,7 @@ func TestSitesThree(t *testing.T) {
 		Unlabeled: true, Priority: map[string]int{"h3": 5, "h4": 5}, Sections: "failover: {synchronous: on}\n",
 	})
 	s.label()
-	s.order(s.h1, "config", "set", "failover.tolerance=0s") // see startSpread
+	s.order(s.h1, "config", "set", "failover.tolerance=0s") // for siteFailoverTime
 	s.step("virtual IPs", s.testVirtualIPs)
 	s.step("restart", s.testRestart)
 	s.step("shutdown", s.testShutdown)

@@ -31,6 +31,8 @@ func TestSitesTwo(t *testing.T) {
 	s := startSpread(t, rig.Options{
 		Sites:    []rig.SitePlan{{Name: "east", Hosts: []string{"h1", "h2", "w1"}}, {Name: "west", Hosts: []string{"h3", "h4", "w2"}}},
 		Sections: fmt.Sprintf("failover: {synchronous: on, synchronous_site: other, start_wait: %v}\n", shortStartWait),
+
+		Tolerance: "0s", // for siteFailoverTime
 	})
 	// The steps depend on each other: the primary and the majority move to west, and the primary then returns to east.
 	s.step("east is lost", func() { s.testDisaster(disaster{lost: s.east}) })
