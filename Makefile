@@ -264,7 +264,7 @@ $(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go $(wildcard tool
 	@touch $@
 
 # OF selects the benchmark, and BENCH passes flags to it (BENCH=-h lists them). docs/dev/benchmarking.md has examples.
-#   OF=proxy     pgbench through pgproxy and other proxies: 38 minutes; it needs root, and fails if a target is missed
+#   OF=proxy     pgbench through pgproxy and other proxies: 40 minutes; it needs root, and fails if a target is missed
 #   OF=failover  how long each kind of failure interrupts writes, on an idle and on a busy cluster; it needs root
 #   OF=clients   what four client drivers see of failovers and switchovers; it needs root
 #   OF=patroni   pgproxy next to HAProxy while Patroni's leader fails: 15 minutes; it needs root

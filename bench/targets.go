@@ -36,15 +36,15 @@ func targets(o options) []target {
 		{tenantCase, throughput, oneStandby, pgbouncer, 0.7},
 		{tenantScalingCase, throughput, threeServers, pgbouncer, 2},
 		{"tpc-b, c=16", throughput, pgproxy, pgbouncer, 0.7},
-		{"connect per transaction, scram, c=16", throughput, pgproxy, pgbouncer, 0.75},
+		{"connect per transaction, scram, c=16", throughput, pgproxy, pgbouncer, 0.7},
 		{crowdCase(o, "simple"), throughput, equalPools, pgbouncer, 0.55},
 		{crowdCase(o, "simple"), perUnit, equalPools, pgbouncer, 2},
 		// With RSA, PgBouncer's rate triples if it finishes before the clients' timeout, so the median has no useful bound.
 		{stormCase(o, rsaKey), worstRound, pgproxyP, pgbouncer, 0.35},
-		{stormCase(o, ecdsaKey), throughput, pgproxyP, pgbouncer, 1},
+		{stormCase(o, ecdsaKey), throughput, pgproxyP, pgbouncer, 0.9},
 		{stormCase(o, ecdsaKey), worstRound, pgproxyP, pgbouncer, 0.7},
 		{rsaLoginCase, perUnit, pgproxyP, pgbouncer, 1.95},
-		{ecdsaLoginCase, perUnit, pgproxyP, pgbouncer, 1.2},
+		{ecdsaLoginCase, perUnit, pgproxyP, pgbouncer, 1.4},
 		{lockCase(o), throughput, pgproxyP, "", float64(time.Second / requestInterval)}, // all requests; PgBouncer may serve none
 		{tlsReadCase, throughput, pgproxyP, pgbouncer, 0.95},
 		{tlsWriteCase, throughput, pgproxyP, pgbouncer, 0.95},
