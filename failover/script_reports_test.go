@@ -307,6 +307,8 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Unmet = make([]cluster.HostNeed, atoi(t, value))
 		case "login":
 			l.NewLogin = value
+		case "task":
+			l.Task = value
 		case "was-primary":
 			l.WasPrimary = true
 		case "postmaster":

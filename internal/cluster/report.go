@@ -466,6 +466,9 @@ const (
 	TaskReplay  = "replay"  // the restored server replays WAL
 )
 
+// TaskRewind is the value of Local.Task during a rewind, which changes the control file and the timeline.
+const TaskRewind = "rewind"
+
 // TaskLink is the value of Local.Task while a standby links its table files after a major upgrade. TaskReplay follows.
 const TaskLink = "link"
 

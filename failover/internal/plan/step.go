@@ -1,5 +1,7 @@
 package plan
 
+import "github.com/pgproxy/pgproxy/internal/cluster"
+
 // Action is the kind of a Step.
 type Action uint8
 
@@ -58,7 +60,7 @@ func (a Action) String() string {
 	case ActionFollow:
 		return "follow"
 	case ActionRewind:
-		return "rewind"
+		return cluster.TaskRewind
 	case ActionRebuild:
 		return "rebuild"
 	case ActionFence:
