@@ -246,8 +246,8 @@ func markDivergedTimelines(p *pass) {
 		if l == nil || b.Name == p.state.Primary || p.state.Passive(b.Name) || l.SystemID != p.state.SystemID || l.Timeline != p.state.Timeline {
 			continue
 		}
-		// pg_rewind copies the primary's control file before it writes backup_label. The agent rewinds no server
-		// that has itself been a primary on the recorded timeline.
+		// The pg_rewind of PostgreSQL 13 copies the primary's control file before it writes backup_label. The agent
+		// rewinds no server that has itself been a primary on the recorded timeline.
 		if l.WasPrimary && l.Task != cluster.TaskRewind || p.state.Differs(l.History) {
 			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("its timeline %d has a different history from the cluster's", l.Timeline)})
 		}

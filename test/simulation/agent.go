@@ -162,6 +162,9 @@ func (a *agent) see() real.Server {
 	case !v.up:
 		s.State = cluster.ServerStopped
 		s.Clean, s.WasPrimary, s.Backup = v.clean, v.wasPrimary && a.m.sim.mutant != sameTimelineRewound, v.backup
+		if c := v.copied; c != nil {
+			s.Timeline, s.End, s.History, s.Clean, s.WasPrimary = c.timeline, c.checkpoint, nil, false, true
+		}
 	case v.standby:
 		s.State = cluster.ServerStandby
 		s.Follows, s.Receiver, s.Streaming = v.source, v.receiver != nil, v.receiver != nil
@@ -435,28 +438,6 @@ func (a *agent) stopHard(done func()) {
 			v.crash()
 			stopped()
 		}
-	})
-}
-
-// rewind models pg_rewind, which compares timelines and WAL positions but not the contents of the WAL.
-func (a *agent) rewind(t *task) {
-	v, s := a.v, a.m.sim
-	from := s.server(t.step.Source)
-	a.reach(t, from, func() {
-		a.files.Marker, v.torn = true, true
-		a.m.in(s.between(rewindTakes/4, rewindTakes), func() {
-			a.reach(t, from, func() {
-				if v.timeline != from.timeline && forked(v, from) < len(v.log) {
-					v.copyFrom(from)
-				}
-				v.torn, v.signal, v.wasPrimary, v.source = false, true, false, from.name
-				v.start(func(ok bool) {
-					if ok {
-						a.m.guard(func() { a.end(t, "", false) })()
-					}
-				})
-			})
-		})
 	})
 }
 

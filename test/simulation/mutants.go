@@ -48,6 +48,7 @@ const (
 	chosenIsHolder               // a standby is a holder as soon as the leader has chosen it (S13)
 	listShrinksAlone             // the agent stops waiting for a standby without the leader (S13)
 	linkNotRecorded              // an agent starts the new version without recording that first (S14)
+	copiedControlTrusted         // the leader trusts a control file that pg_rewind has copied (S6)
 	lastMutant
 )
 
@@ -61,7 +62,7 @@ func (m mutant) String() string {
 		"undetached counts", "never fenced", "address without a lease", "address for ever", "address follows the leader",
 		"witness is fit", "cut off is fit", "marker overlooked", "wiped voter votes",
 		"change not recorded", "shown is in force", "spare names", "warning overlooked",
-		"any copy kept", "chosen is holder", "list shrinks alone", "link not recorded",
+		"any copy kept", "chosen is holder", "list shrinks alone", "link not recorded", "copied control file trusted",
 	}[m]
 }
 
@@ -139,6 +140,13 @@ func (m mutant) input(in failover.Input) failover.Input {
 			if o := in.State.Operation; o != nil && r.Local != nil {
 				local := *r.Local
 				r.Local, local.Detached, local.Operation = &local, true, o.ID
+			}
+		})
+	case copiedControlTrusted:
+		in.Reports = mutateReports(in.Reports, func(r *cluster.Report) {
+			if r.Local != nil && r.Local.Task == cluster.TaskRewind {
+				local := *r.Local
+				r.Local, local.Task = &local, ""
 			}
 		})
 	case changeNotRecorded, spareNames:

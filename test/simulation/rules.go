@@ -181,6 +181,8 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 		}
 	case cluster.KindAdoptPrimary:
 		s.assertAdopted(prev, next, c)
+	case cluster.KindMarkRebuild:
+		s.assertRewindContinues(c)
 	case cluster.KindConfigure:
 		for _, a := range prev.Addresses {
 			if a.Holder != "" && next.Address(a.Address) == nil { // its site has no voter

@@ -38,6 +38,8 @@ type server struct {
 	restored   bool   // the directory has returned to an earlier state
 	corrupt    bool   // the WAL mixes two histories, after streaming from a diverged server
 
+	copied *controlFile // the source's control file, if an unfinished rewind has copied it
+
 	logical logicalServer
 	upgrade upgradedServer
 
@@ -376,7 +378,7 @@ func (v *server) copyFrom(from *server) {
 	v.system, v.upgrade, v.log = from.system, upgradedServer{kept: v.upgrade.kept}, slices.Clone(from.log)
 	v.timeline, v.newest = from.timeline, from.newest
 	v.history = slices.Clone(from.history)
-	v.corrupt, v.torn = from.corrupt, false
+	v.corrupt, v.torn, v.copied = from.corrupt, false, nil
 }
 
 // forked returns the number of WAL records that two servers have in common according to their timeline

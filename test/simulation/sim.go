@@ -65,6 +65,8 @@ type shape struct {
 	updates  bool          // each host installs a minor update
 	sites    []string      // the site of each host, or nil
 	siteLoss siteLoss      // the only fault of a run with sites, or noSiteLoss
+
+	version13 bool // pg_rewind behaves like that of PostgreSQL 13
 }
 
 // excludingSeeds is the bit of a seed that sets shape.excludes. The other bits choose the run as usual.
@@ -78,6 +80,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	updates, seed := seed&updateSeeds != 0, seed&^updateSeeds
 	sites, seed := seed&siteSeeds != 0, seed&^siteSeeds
 	drawn, seed := seed&timerSeeds != 0, seed&^timerSeeds
+	version13, seed := seed&version13Seeds != 0, seed&^version13Seeds
 	s := &sim{seed: seed, mutant: m, rng: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), out: out}
 	if s.keys = defaultTimers(); drawn {
 		s.keys = drawTimers(seed)
@@ -86,7 +89,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	s.trace("timers: %+v", s.keys)
 	s.shape = s.drawShape()
 	s.shape.rule = s.drawRule()
-	s.shape.excludes, s.shape.restores, s.shape.updates = excludes, restores, updates
+	s.shape.excludes, s.shape.restores, s.shape.updates, s.shape.version13 = excludes, restores, updates, version13
 	if s.shape.upgrades = upgrades; upgrades { // pgproxy upgrade refuses an operator's synchronous_standby_names
 		s.shape.sync, s.shape.meddling, s.shape.faults = "", false, s.shape.faults/3
 	}
