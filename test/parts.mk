@@ -8,12 +8,14 @@ PARTS := $(shell sed -n 's/^part-\([a-z-]*\):.*/\1/p' test/parts.mk)
 .PHONY: $(PARTS:%=part-%)
 
 # RELEASE_PARTS and .ci/run may take three hours together. CONTRIBUTING.md says when to run each of the others.
-RELEASE_PARTS = units agent proxy sessions robustness simulation failover member-races two-hosts upgrades packages
+RELEASE_PARTS = units agent proxy sessions robustness simulation failover maintenance member-races two-hosts upgrades packages
 
 # NAMED are the packages below test/ that have parts of their own.
 NAMED     = transparency differential drivers robustness simulation failover clients patroni migration packages storage \
 	applications extensions helm conversion
 TWO_HOSTS = TwoHosts|Takeover|PrimaryContinues|^TestFence
+# MAINTENANCE selects the tests in which an operator changes the configuration, adds a host or restarts one.
+MAINTENANCE = ^TestShared|^TestConfig|^TestHost|^TestInvalidRule|^TestWitnessJoins|^TestRestart|^TestStopServes|^TestOperatingSystem
 
 deps-%:
 	@scripts/install-deps.sh $*
@@ -56,7 +58,10 @@ part-setups: build deps-test deps-failover
 	$(GOTEST) -p 1 $$(git grep -l '^//go:build !race' '*_test.go' | grep -v norace_test | sed 's|\(.*\)/.*|./\1|' | sort -u)
 
 part-failover: build deps-failover
-	$(GOTEST) -timeout 40m ./test/failover -skip '$(TWO_HOSTS)|^TestCables|^TestUpgrade|^TestProtectedSlot|^TestSites'
+	$(GOTEST) -timeout 40m ./test/failover -skip '$(TWO_HOSTS)|$(MAINTENANCE)|^TestCables|^TestUpgrade|^TestProtectedSlot|^TestSites'
+
+part-maintenance: build deps-failover
+	$(GOTEST) -timeout 40m ./test/failover -run '$(MAINTENANCE)'
 
 # The members run with the race detector through failovers, a switchover, a rebuild, reloads and a stop.
 part-member-races: deps-test deps-failover
