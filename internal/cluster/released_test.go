@@ -19,53 +19,12 @@ import (
 
 // frozenLevels lists the released format levels whose fields and values are in testdata/released/LEVEL.txt. Never edit
 // those files.
-var frozenLevels = []int{Release110, Release120}
+var frozenLevels = []int{Release110, Release120, Release130}
 
 // unreleased lists the fields and values that no released level has, in the form of those files. Add a line only after
 // you have made sure that no member writes the field or value while State.Format is a released level:
 // Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
-var unreleased = []string{
-	"cause.Code = commits_at_risk",
-	"cause.Code = crash_recovery",
-	"cause.Code = fetching_as_target",
-	"cause.Code = fetching_for_replay",
-	"cause.Code = updated",
-	"cluster.Backend weakened,omitempty bool",
-	"cluster.CatchUp named,omitempty bool",
-	"cluster.CatchUp sooner,omitempty bool",
-	"cluster.Command silences,omitempty []cluster.Silence",
-	"cluster.Command tolerance,omitempty time.Duration",
-	"cluster.EventKind = restore_accepted",
-	"cluster.EventKind = restore_begins",
-	"cluster.EventKind = restore_canceled",
-	"cluster.EventKind = restore_discarded",
-	"cluster.EventKind = tolerance",
-	"cluster.EventKind = tolerated",
-	"cluster.EventKind = wal_given_up",
-	"cluster.Kind = WAL given up",
-	"cluster.Kind = accept restore",
-	"cluster.Kind = begin restore",
-	"cluster.Kind = cancel restore",
-	"cluster.Kind = discard restore",
-	"cluster.Kind = silences",
-	"cluster.Kind = tolerance",
-	"cluster.Operation prepared,omitempty bool",
-	"cluster.Restart updated,omitempty string",
-	"cluster.Restore backend string",
-	"cluster.Restore served,omitempty bool",
-	"cluster.Restore since time.Time",
-	"cluster.Silence at,omitzero time.Time",
-	"cluster.Silence for time.Duration",
-	"cluster.Silence id int64",
-	"cluster.Silence kind cluster.SilenceKind",
-	"cluster.Silence member string",
-	"cluster.SilenceKind = contact",
-	"cluster.SilenceKind = disk",
-	"cluster.SilenceKind = interface",
-	"cluster.State restore,omitempty *cluster.Restore",
-	"cluster.State silences,omitempty []cluster.Silence",
-	"cluster.State tolerance,omitempty time.Duration",
-}
+var unreleased = []string{}
 
 // TestReleasedLevelsAreFrozen compares the fields and values of State and Command with those of the releases. A member
 // with such a release stops at a field or kind that it does not know.

@@ -55,13 +55,15 @@ const (
 	Release110 = 9
 	// Release120 is the level of release 1.2.0. It adds sites, linked standbys and the return from a major upgrade.
 	Release120 = 10
-	// Release130 is the level of release 1.3.0. Every new field, kind or value, and every change to the result
-	// of Apply, requires it, because the lower levels are released.
+	// Release130 is the level of release 1.3.0. It adds failover.tolerance, restores and the restart after a minor update.
 	Release130 = 11
+	// Release140 is the level of release 1.4.0. Every new field, kind or value, and every change to the result
+	// of Apply, requires it, because the lower levels are released.
+	Release140 = 12
 	// Format is the highest format level that this version can read. Use it only to reject newer data and to
 	// report a member's level. To test whether a feature is available, compare with the constant of the
 	// release that introduced it, because Format grows with later releases.
-	Format = Release130
+	Format = Release140
 )
 
 // State is the cluster state that Raft replicates. It is immutable. Apply returns a new State for every
