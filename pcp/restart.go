@@ -197,7 +197,7 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 			plan.Notes = append(plan.Notes, s.describePending())
 		}
 		if s.outdated = slices.Contains(outdated, s.name); s.outdated {
-			s.due, s.stranded = true, s.name != state.Primary && !slices.Contains(streaming, s.name)
+			s.due, s.disconnected = true, s.name != state.Primary && !slices.Contains(streaming, s.name)
 			plan.Notes = append(plan.Notes, s.name+" needs a restart, because PostgreSQL was updated")
 		}
 		if s.due = s.due || !run.options.Pending && (!resumes || slices.Contains(state.Restart.Due, s.name)); s.due {
@@ -215,7 +215,7 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	plan.Notes = append(plan.Notes, run.describeLastStep(ctx, plan.Steps, servers)...)
 	// A plan that the operator has confirmed has had its estimate, and the step checks it again. A standby that cannot
 	// stream allows no estimate before its restart.
-	estimates := run.options.Steps == nil && !slices.ContainsFunc(servers, func(s *restartServer) bool { return s.stranded })
+	estimates := run.options.Steps == nil && !slices.ContainsFunc(servers, func(s *restartServer) bool { return s.disconnected })
 	if i := slices.IndexFunc(plan.Steps, func(s RestartStep) bool { return s.Action != restartStandby }); i >= 0 && estimates {
 		expected, err := run.preparePause(ctx, plan.Steps[i])
 		if err != nil {

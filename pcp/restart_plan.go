@@ -39,14 +39,14 @@ func (s RestartStep) String() string {
 // restartServer is a server that takes part in a rolling restart.
 type restartServer struct {
 	cluster.RestartCheck
-	name     string
-	priority int    // failover_priority, or 0 if the server should not become the primary
-	due      bool   // true if the server has to be restarted
-	outdated bool   // the server runs a replaced program, and may be unable to reconnect to a primary
-	stranded bool   // the server is outdated and does not stream
-	differs  bool   // the server's host matches the databases less well than the primary's
-	remote   bool   // the server is at another site than the primary
-	loses    string // names of the logical slots that a switchover to the server would lose
+	name         string
+	priority     int    // failover_priority, or 0 if the server should not become the primary
+	due          bool   // true if the server has to be restarted
+	outdated     bool   // the server runs a replaced program, and may be unable to reconnect to a primary
+	disconnected bool   // the server is outdated and does not stream
+	differs      bool   // the server's host matches the databases less well than the primary's
+	remote       bool   // the server is at another site than the primary
+	loses        string // names of the logical slots that a switchover to the server would lose
 }
 
 // These functions select one value of a limit.
@@ -68,9 +68,9 @@ func (s *restartServer) below(own func(cluster.Limit) uint64, other *restartServ
 // limits, such as max_connections, to be at least as high as the primary's. That holds after every step, and at
 // the end each server runs with the limits of its own files.
 func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartStep, error) {
-	// A stranded standby comes first, so that it can confirm commits while the others restart.
-	stranded := slices.DeleteFunc(slices.Clone(standbys), func(s *restartServer) bool { return !s.stranded })
-	standbys = append(stranded, slices.DeleteFunc(slices.Clone(standbys), func(s *restartServer) bool { return s.stranded })...)
+	// A disconnected standby comes first, so that it can confirm commits while the others restart.
+	disconnected := slices.DeleteFunc(slices.Clone(standbys), func(s *restartServer) bool { return !s.disconnected })
+	standbys = append(disconnected, slices.DeleteFunc(slices.Clone(standbys), func(s *restartServer) bool { return s.disconnected })...)
 	if target := switchoverTarget(primary, standbys); primary.due && target != nil {
 		var steps []RestartStep
 		for _, s := range standbys {

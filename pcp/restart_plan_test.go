@@ -197,7 +197,7 @@ func TestRestartStaysAtTheSite(t *testing.T) {
 func TestRestartOrderAfterUpdate(t *testing.T) {
 	server := func(name string) *restartServer {
 		check := cluster.RestartCheck{Overrides: true, Limits: []cluster.Limit{{Running: 2, Configured: 1}}}
-		return &restartServer{RestartCheck: check, name: name, due: true, outdated: true, stranded: name == "h3"}
+		return &restartServer{RestartCheck: check, name: name, due: true, outdated: true, disconnected: name == "h3"}
 	}
 	steps, err := orderRestart(server("h1"), []*restartServer{server("h2"), server("h3")})
 	var got []string

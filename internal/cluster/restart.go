@@ -68,8 +68,8 @@ func (e *edit) planRestart(c Command) error {
 // restartableStandby reports whether b may be restarted as a standby. A standby that cannot stream after an update does
 // not become up without that restart.
 func (s *State) restartableStandby(b *Backend) bool {
-	stranded := s.Format >= Release130 && !b.Rebuild && (b.Status == StatusWaiting || b.Status == StatusDown)
-	return b.Agent != "" && b.Role == RoleStandby && (b.Status == StatusUp || stranded)
+	disconnected := s.Format >= Release130 && !b.Rebuild && (b.Status == StatusWaiting || b.Status == StatusDown)
+	return b.Agent != "" && b.Role == RoleStandby && (b.Status == StatusUp || disconnected)
 }
 
 // restartStandby takes a standby out of service, so that its agent restarts it. With c.Off it records the

@@ -37,7 +37,7 @@ func TestPlanUpdate(t *testing.T) {
 		want   string // Next or Obstacle
 	}{
 		{"all at once", func(C) {}, "h2"},
-		{"stranded", func(c C) { c.h3.Streamed, c.Backends[2].Status = 0, StatusDown }, "h3"},
+		{"disconnected", func(c C) { c.h3.Streamed, c.Backends[2].Status = 0, StatusDown }, "h3"},
 		{"only the primary", func(c C) { c.h2.Update, c.h3.Update = nil, nil }, "h1"},
 		{"absent and detached", func(c C) { c.reports["h2"], c.Backends[2].Status = Reported{}, StatusDetached }, "h1"},
 		{"stopped", func(c C) { c.h2.Server = ServerStopped }, "h3"},

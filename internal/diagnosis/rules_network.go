@@ -20,7 +20,7 @@ func addresses(s *Snapshot) (all []Finding) {
 			continue
 		}
 		since, why := s.Reports.Unavailable(a, s.Now)
-		if why == nil && s.stranded(a) {
+		if why == nil && s.lostOnlyHolder(a) {
 			since, why = time.Time{}, &cause.Cause{Code: cause.HolderUnreachable, Member: a.Holder}
 		}
 		if why != nil && s.Now.Sub(since) >= s.State.Timers().Tolerating(timing.OutageAfter) && s.State.LastPrimary() != "" {
@@ -34,9 +34,9 @@ func addresses(s *Snapshot) (all []Finding) {
 	return all
 }
 
-// stranded reports whether the holder of a virtual IP was lost before it reported to the current leader, and no other
+// lostOnlyHolder reports whether the holder of a virtual IP was lost before it reported to the current leader, and no other
 // member can hold that address.
-func (s *Snapshot) stranded(a cluster.Address) bool {
+func (s *Snapshot) lostOnlyHolder(a cluster.Address) bool {
 	return slices.ContainsFunc(s.Members, func(m Member) bool { return m.Name == a.Holder && m.Lost && !m.Tolerated }) &&
 		len(s.Reports) > 0 && !s.listed(a)
 }

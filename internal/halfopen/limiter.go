@@ -79,7 +79,7 @@ type Slot struct {
 	// Replaces makes the connection evict another half-open connection, if there is one, even below the
 	// limit.
 	Replaces bool
-	// Local returns the connection's local address. If it is nil, Depart never evicts the connection.
+	// Local returns the connection's local address. If it is nil, EvictAddress never evicts the connection.
 	Local func() net.Addr
 
 	// The following fields are guarded by Limiter.mu.
@@ -187,9 +187,9 @@ func (l *Limiter) Clear(cause error) {
 	}
 }
 
-// Depart evicts the connections whose local address is addr. Call it when that address is about to be removed
+// EvictAddress evicts the connections whose local address is addr. Call it when that address is about to be removed
 // from this host. A response sent later would not reach these clients, and they would keep waiting for it.
-func (l *Limiter) Depart(addr netip.Addr, cause error) {
+func (l *Limiter) EvictAddress(addr netip.Addr, cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for at := l.mu.all.Front(); at != nil; {

@@ -114,7 +114,7 @@ func (a *Admitter) Starting() int { return a.halfOpen.Count() }
 
 // Leave disconnects the unauthenticated clients on a local address that is being removed from this host. They
 // receive the error why.
-func (a *Admitter) Leave(addr netip.Addr, why error) { a.halfOpen.Depart(addr, why) }
+func (a *Admitter) Leave(addr netip.Addr, why error) { a.halfOpen.EvictAddress(addr, why) }
 
 // Listen opens the listeners. No client is accepted until Accept is called.
 func (a *Admitter) Listen(ctx context.Context) (err error) {

@@ -36,7 +36,7 @@ func (p *Pool) NoteServer(backend string, started uint64) (ended bool) {
 		before := bp.server
 		bp.server = started
 		if !bp.primary {
-			return append(out, bp.closeDeparted()...)
+			return append(out, bp.closeVanished()...)
 		}
 		if t := p.mu.term; t != nil && before != 0 && before != started {
 			out = append(out, p.endTerm()...)
@@ -49,9 +49,9 @@ func (p *Pool) NoteServer(backend string, started uint64) (ended bool) {
 	return ended
 }
 
-// closeDeparted closes the connections to standbys that may no longer be behind the backend's address. It returns
+// closeVanished closes the connections to standbys that may no longer be behind the backend's address. It returns
 // the idle ones for the caller to close.
-func (bp *backendPool) closeDeparted() (out []*BackendConn) {
+func (bp *backendPool) closeVanished() (out []*BackendConn) {
 	now := time.Now()
 	maps.DeleteFunc(bp.probed, func(_ uint64, at time.Time) bool { return now.Sub(at) > serverMemory })
 	if _, known := bp.probed[bp.server]; !known && len(bp.probed) > 0 {

@@ -54,8 +54,8 @@ func TestSearchForTheProbedStandbyEnds(t *testing.T) {
 	}
 }
 
-// TestConnectionsToDepartedStandbys checks that probes that alternate between known servers close no connection.
-func TestConnectionsToDepartedStandbys(t *testing.T) {
+// TestConnectionsToVanishedStandbys checks that probes that alternate between known servers close no connection.
+func TestConnectionsToVanishedStandbys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pp, logins := rotatingPool(t, 5, 1, 2, 1)
 		idle := func() int { return len(pp.Pool.mu.byName["h2"].conns) }

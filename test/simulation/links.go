@@ -15,7 +15,7 @@ const linkSeeds = 1 << 39
 const (
 	lateEchoCounts mutant = 200 + iota
 	addresseeUnchecked
-	strandedLooksFit
+	heartbeatOnlyLooksFit
 	firstAddressOnly
 	waitForRaftTimeout
 	spareLinkUnchecked
@@ -82,7 +82,7 @@ func (l *links) isolated(host int) bool {
 
 // carrier reports whether a member sees a carrier on the clients' network.
 func (l *links) carrier(host int) bool {
-	return l == nil || l.serviceOut[host] == 0 || l.sim.mutant == strandedLooksFit
+	return l == nil || l.serviceOut[host] == 0 || l.sim.mutant == heartbeatOnlyLooksFit
 }
 
 // send delivers a message between members. Around the loss of a link, the message is repeated on the other

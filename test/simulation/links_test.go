@@ -42,7 +42,7 @@ func TestLinkMutants(t *testing.T) {
 	}{
 		{lateEchoCounts, "the late copy of an echo confirms a later round", "S2"},
 		{addresseeUnchecked, "a nonce that reaches the wrong member counts as a vote", "S2"},
-		{strandedLooksFit, "a member with only its heartbeat link counts as able to serve clients", "N2"},
+		{heartbeatOnlyLooksFit, "a member with only its heartbeat link counts as able to serve clients", "N2"},
 		{firstAddressOnly, "a member tries only the first address of another", "N1"},
 		{waitForRaftTimeout, "a silent link is abandoned only after Raft's timeout", "N1"},
 		{spareLinkUnchecked, "only the link in use is checked", "N3"},

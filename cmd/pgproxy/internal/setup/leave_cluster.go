@@ -23,8 +23,8 @@ const (
 	slotTimeout = 30 * time.Second
 )
 
-// withCluster calls do with the local member and its current view of the cluster, which lacks departure.failover.
-func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, departure) error) error {
+// withCluster calls do with the local member and its current view of the cluster, which lacks leaverView.failover.
+func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, leaverView) error) error {
 	local, err := pcp.NewClient(pcp.Target{Socket: l.cfg.PCP.UnixSocket})
 	if err != nil {
 		return err
@@ -33,7 +33,7 @@ func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, departur
 	if len(l.cfg.Clusters) > 0 {
 		local = local.Cluster("main")
 	}
-	d := departure{member: l.cfg.Name, backend: ownBackend(l.cfg).Name}
+	d := leaverView{member: l.cfg.Name, backend: ownBackend(l.cfg).Name}
 	if d.cluster, err = local.Watchdog(ctx); ignoreCutOff(err) == nil {
 		d.nodes, err = local.Nodes(ctx)
 	}
@@ -44,9 +44,9 @@ func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, departur
 }
 
 // clusterStep returns a step that acts on the cluster as it is when the step runs.
-func (l *leaving) clusterStep(title string, do func(context.Context, *pcp.Client, departure) error) Step {
+func (l *leaving) clusterStep(title string, do func(context.Context, *pcp.Client, leaverView) error) Step {
 	return Step{Title: title, Do: func(ctx context.Context) error {
-		return l.withCluster(ctx, func(local *pcp.Client, d departure) (err error) {
+		return l.withCluster(ctx, func(local *pcp.Client, d leaverView) (err error) {
 			if d.failover, err = failoverInEffect(ConfigFile); err != nil {
 				return err
 			}
@@ -61,7 +61,7 @@ func (l *leaving) clusterStep(title string, do func(context.Context, *pcp.Client
 // checkAbandoned returns an error if the local member still works in a cluster, which may depend on it.
 func (l *leaving) checkAbandoned(ctx context.Context) error {
 	active := false
-	_ = l.withCluster(ctx, func(_ *pcp.Client, d departure) error { // A member that does not respond is not active.
+	_ = l.withCluster(ctx, func(_ *pcp.Client, d leaverView) error { // A member that does not respond is not active.
 		active = d.cluster.Quorum && d.self() != nil
 		return nil
 	})
@@ -75,9 +75,9 @@ func (l *leaving) checkAbandoned(ctx context.Context) error {
 func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 	const advice = "If the cluster has already removed this host or has never admitted it, use pgproxy leave --local"
 	l.awaitOperation(ctx)
-	var d departure
+	var d leaverView
 	var changes []string
-	if err := l.withCluster(ctx, func(local *pcp.Client, now departure) error {
+	if err := l.withCluster(ctx, func(local *pcp.Client, now leaverView) error {
 		if d = now; d.server().Role == "primary" && d.successor() != "" {
 			changes, _ = local.PlanPromote(ctx, d.successor()) // the switchover itself names the slots too
 		}
@@ -124,7 +124,7 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 // one that takes too long, and a member that does not respond.
 func (l *leaving) awaitOperation(ctx context.Context) {
 	_ = Await(ctx, operationTimeout, func(ctx context.Context) (running error) {
-		_ = l.withCluster(ctx, func(_ *pcp.Client, d departure) error {
+		_ = l.withCluster(ctx, func(_ *pcp.Client, d leaverView) error {
 			if d.cluster.Operation != nil && d.cluster.Quorum {
 				running = errors.New("an operation is in progress")
 			}
@@ -135,7 +135,7 @@ func (l *leaving) awaitOperation(ctx context.Context) {
 }
 
 // handOverSteps returns the steps that pass this host's duties to others, and remove its member.
-func (l *leaving) handOverSteps(d departure) (steps []Step) {
+func (l *leaving) handOverSteps(d leaverView) (steps []Step) {
 	if d.server().Role == "primary" {
 		steps = append(steps, l.clusterStep("Switch over to "+d.successor(), l.switchAway))
 	}
@@ -148,7 +148,7 @@ func (l *leaving) handOverSteps(d departure) (steps []Step) {
 	return append(steps, l.clusterStep("Remove "+d.member+" from the cluster", l.remove))
 }
 
-func (l *leaving) switchAway(ctx context.Context, local *pcp.Client, d departure) error {
+func (l *leaving) switchAway(ctx context.Context, local *pcp.Client, d leaverView) error {
 	if d.server().Role != "primary" {
 		return nil
 	}
@@ -169,7 +169,7 @@ func (l *leaving) showEvent(e pcp.Event) error {
 
 // addPause adds the expected pause of the switchover to the plan, or returns an error if it is too long.
 func (l *leaving) addPause(ctx context.Context, plan *Plan) error {
-	return l.withCluster(ctx, func(local *pcp.Client, d departure) error {
+	return l.withCluster(ctx, func(local *pcp.Client, d leaverView) error {
 		pause, err := local.PrepareSwitchover(ctx, d.successor(), l.AcceptPause, l.showEvent)
 		plan.Heading += "\nFor the switchover, " + pause + "."
 		return err
@@ -177,7 +177,7 @@ func (l *leaving) addPause(ctx context.Context, plan *Plan) error {
 }
 
 // moveAddresses gives each virtual IP of this member to the first member that accepts it.
-func moveAddresses(ctx context.Context, local *pcp.Client, d departure) error {
+func moveAddresses(ctx context.Context, local *pcp.Client, d leaverView) error {
 	if d.self() == nil {
 		return nil
 	}
@@ -195,7 +195,7 @@ func moveAddresses(ctx context.Context, local *pcp.Client, d departure) error {
 }
 
 // detach takes the server out of use, and gives the leader time to choose another synchronous standby.
-func (l *leaving) detach(ctx context.Context, local *pcp.Client, d departure) error {
+func (l *leaving) detach(ctx context.Context, local *pcp.Client, d leaverView) error {
 	if own := d.server(); own.Name != "" && own.Status != "detached" {
 		if _, err := local.Detach(ctx, d.backend, 0); err != nil {
 			return err
@@ -206,7 +206,7 @@ func (l *leaving) detach(ctx context.Context, local *pcp.Client, d departure) er
 	}
 	// After the timeout, stopping the server makes the leader choose. Commits then wait for about a second.
 	_ = Await(ctx, handOverTimeout, func(ctx context.Context) error {
-		return l.withCluster(ctx, func(_ *pcp.Client, d departure) error {
+		return l.withCluster(ctx, func(_ *pcp.Client, d leaverView) error {
 			if isSynchronous(d.server()) {
 				return errors.New("the server is still a synchronous standby")
 			}
@@ -217,10 +217,10 @@ func (l *leaving) detach(ctx context.Context, local *pcp.Client, d departure) er
 }
 
 // remove removes the local member. A member that removes itself may lose the response, so the result counts.
-func (l *leaving) remove(ctx context.Context, local *pcp.Client, d departure) error {
+func (l *leaving) remove(ctx context.Context, local *pcp.Client, d leaverView) error {
 	_, err := local.RemoveMember(ctx, d.member)
 	if err != nil && Await(ctx, handOverTimeout, func(ctx context.Context) error {
-		return l.withCluster(ctx, func(_ *pcp.Client, d departure) error {
+		return l.withCluster(ctx, func(_ *pcp.Client, d leaverView) error {
 			if d.self() != nil {
 				return errors.New("still a member")
 			}
@@ -234,7 +234,7 @@ func (l *leaving) remove(ctx context.Context, local *pcp.Client, d departure) er
 
 // awaitSlots waits until no running server has a slot for this host's server. It only warns about a remaining
 // slot, because the member is already removed, and a repetition could not do more.
-func (l *leaving) awaitSlots(ctx context.Context, d departure) error {
+func (l *leaving) awaitSlots(ctx context.Context, d leaverView) error {
 	slot := agent.SlotName(d.backend)
 	monitor := login{user: l.cfg.Monitor.User, database: l.cfg.Monitor.Database}
 	monitor.password, _ = secretfile.Read(l.cfg.Monitor.PasswordFile) // The role may need none.

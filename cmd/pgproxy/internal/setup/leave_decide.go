@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// A departure is the cluster as the member that wants to leave it sees it.
-type departure struct {
+// A leaverView is the cluster as the member that wants to leave it sees it.
+type leaverView struct {
 	member   string
 	backend  string // name of this host's server; empty if it has none
 	cluster  pcp.Watchdog
@@ -40,7 +40,7 @@ func mayBeSynchronous(n pcp.Node) bool {
 }
 
 // self returns the entry of this member, or nil if it has been removed from the cluster.
-func (d departure) self() *pcp.Member {
+func (d leaverView) self() *pcp.Member {
 	i := slices.IndexFunc(d.cluster.Members, func(m pcp.Member) bool { return m.Name == d.member && isMember(m) })
 	if i < 0 {
 		return nil
@@ -49,29 +49,29 @@ func (d departure) self() *pcp.Member {
 }
 
 // server returns the entry of this host's server, or a zero Node if the cluster has none.
-func (d departure) server() pcp.Node {
+func (d leaverView) server() pcp.Node {
 	if i := slices.IndexFunc(d.nodes, func(n pcp.Node) bool { return n.Name == d.backend }); i >= 0 {
 		return d.nodes[i]
 	}
 	return pcp.Node{}
 }
 
-func (d departure) otherMembers() []pcp.Member {
+func (d leaverView) otherMembers() []pcp.Member {
 	return slices.DeleteFunc(slices.Clone(d.cluster.Members), func(m pcp.Member) bool { return m.Name == d.member || !isMember(m) })
 }
 
 // lastAtSite reports whether this member has a site at which no other member serves clients.
-func (d departure) lastAtSite() bool {
+func (d leaverView) lastAtSite() bool {
 	site := d.self().Site
 	return site != "" && !slices.ContainsFunc(d.otherMembers(), func(m pcp.Member) bool { return m.Site == site && !m.Witness })
 }
 
-func (d departure) otherServers() []pcp.Node {
+func (d leaverView) otherServers() []pcp.Node {
 	return slices.DeleteFunc(slices.Clone(d.nodes), func(n pcp.Node) bool { return n.Name == d.backend })
 }
 
 // refusal returns the reason why the cluster cannot do without this host now, or nil.
-func (d departure) refusal() error {
+func (d leaverView) refusal() error {
 	others := d.otherMembers()
 	var lost []string
 	for _, m := range others {
@@ -100,7 +100,7 @@ func (d departure) refusal() error {
 
 // successor returns the standby that should replace the primary, or "" if there is none. It prefers the same site,
 // then the highest failover_priority, and then a synchronous standby.
-func (d departure) successor() string {
+func (d leaverView) successor() string {
 	fit := slices.DeleteFunc(d.otherServers(), func(n pcp.Node) bool { return !isStreaming(n) || priorityOf(n) == 0 })
 	if len(fit) == 0 {
 		return ""
@@ -113,7 +113,7 @@ func (d departure) successor() string {
 }
 
 // synchronousRefusal returns an error if commits would wait forever without this host's server.
-func (d departure) synchronousRefusal() error {
+func (d leaverView) synchronousRefusal() error {
 	standbys := slices.DeleteFunc(d.otherServers(), func(n pcp.Node) bool { return !isStreaming(n) })
 	own := d.server()
 	primary := d.nodes[slices.IndexFunc(d.nodes, func(n pcp.Node) bool { return n.Role == "primary" })]

@@ -8,9 +8,9 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// departureOf describes a cluster that its first host wants to leave. Each word is a host, and is also its name.
-func departureOf(hosts string, synchronous failover.Synchronous) departure {
-	d := departure{failover: failover.Default(), cluster: pcp.Watchdog{Quorum: true}}
+// leaverViewOf describes a cluster that its first host wants to leave. Each word is a host, and is also its name.
+func leaverViewOf(hosts string, synchronous failover.Synchronous) leaverView {
+	d := leaverView{failover: failover.Default(), cluster: pcp.Watchdog{Quorum: true}}
 	d.failover.Synchronous = synchronous
 	for i, host := range strings.Fields(hosts) {
 		is := func(word string) bool { return strings.Contains(host, word) }
@@ -71,7 +71,7 @@ func TestLeaveRefusals(t *testing.T) {
 		{"primary sync a", off, "synchronous_standby_names"},
 		{"sync primary potential", off, ""},
 	} {
-		wantError(t, c.hosts+", "+string(c.synchronous), departureOf(c.hosts, c.synchronous).refusal(), c.want)
+		wantError(t, c.hosts+", "+string(c.synchronous), leaverViewOf(c.hosts, c.synchronous).refusal(), c.want)
 	}
 }
 
@@ -79,7 +79,7 @@ func TestLeaveKeepsARemoteStandby(t *testing.T) {
 	for hosts, want := range map[string]string{
 		"a@w primary@e b@e": "outside the site e", "primary@e a@w b@w": "outside the site w", "a@e primary@e b@w": "", "primary@e a@e b@w": "",
 	} {
-		d := departureOf(hosts, failover.SynchronousStrict)
+		d := leaverViewOf(hosts, failover.SynchronousStrict)
 		d.failover.SynchronousSite = failover.SiteOther
 		wantError(t, hosts, d.refusal(), want)
 	}
@@ -90,7 +90,7 @@ func TestLeaveSuccessor(t *testing.T) {
 		"primary never lost a b": "a", "primary a sync": "sync", "primary sync preferred": "preferred",
 		"primary@e preferred@w a@e": "a@e", "primary@e never@e a@w": "a@w",
 	} {
-		if got := departureOf(hosts, failover.SynchronousOn).successor(); got != want {
+		if got := leaverViewOf(hosts, failover.SynchronousOn).successor(); got != want {
 			t.Errorf("%s: the successor is %q, want %q", hosts, got, want)
 		}
 	}
