@@ -409,7 +409,8 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	if e.Passive(b.Name) {
 		return fmt.Errorf("%s must not run the server: %s", b.Name, e.WhyPassive())
 	}
-	if c.Timeline == e.Timeline && recorded != "" && recorded != b.Name && !e.Shares(recorded, b.Name) {
+	succeedsOther := recorded != "" && recorded != b.Name
+	if succeedsOther && c.Timeline == e.Timeline && !e.Shares(recorded, b.Name) {
 		return fmt.Errorf("%s is on timeline %d, whose primary was %s", b.Name, c.Timeline, recorded)
 	}
 	if err := e.checkAdoption(b, c); err != nil {
@@ -433,7 +434,8 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 		// the new primary's commits until its own synchronous standbys are recorded.
 		e.Sync.Standbys, e.Marks = nil, Marks{Lease: e.Marks.Lease}
 		e.resetGuarantee(recorded == b.Name)
-		e.moveSlots(c.Timeline, recorded != "" && recorded != b.Name || c.Renew && e.Replaced == c.SystemID)
+		renewedFromOwnData := c.Renew && e.Replaced == c.SystemID
+		e.moveSlots(c.Timeline, succeedsOther || renewedFromOwnData)
 	}
 	e.withdrawAcceptedLoss()
 	keepsHistory := c.Timeline == e.historyTimeline()
@@ -470,7 +472,7 @@ func (e *edit) replaceClusterData(b *Backend, c Command) error {
 // forgetStandbys discards the records of which standbys have the commits, when the data is replaced.
 func (e *edit) forgetStandbys() {
 	e.Sync, e.Logs = Sync{}, nil
-	e.StrictPending = e.Format >= Release110 && e.Guarantee != nil && e.Guarantee.Rule.Strict && e.StrictSuspended.IsZero()
+	e.StrictPending = e.Format >= Release110 && e.Guarantee.Strict() && e.StrictSuspended.IsZero()
 	if !e.StrictPending {
 		e.Guarantee = nil
 	}
@@ -531,11 +533,13 @@ func (e *edit) checkAdoption(b *Backend, c Command) error {
 	switch {
 	case o == nil:
 		return nil
-	case o.Phase == PhasePromote && b.Name == o.Candidate && (c.Timeline > e.Timeline || e.Shares(o.Old, b.Name)):
+	case o.Promotes(b.Name) && c.Timeline > e.Timeline:
+		return nil
+	case o.Promotes(b.Name) && e.Shares(o.Old, b.Name):
 		return nil
 	case o.Phase == PhaseRestart && b.Name == o.Old && c.Timeline == e.Timeline:
 		return nil
-	case o.Phase == PhasePromote && b.Name == o.Candidate && b.Name == o.Old && c.Timeline == e.Timeline:
+	case o.Promotes(b.Name) && b.Name == o.Old && c.Timeline == e.Timeline:
 		// The old primary ran as a standby and was chosen for promotion, but was restarted as a primary
 		// before that happened.
 		return nil
@@ -605,8 +609,9 @@ func (e *edit) setRebuild(b *Backend, c Command) {
 }
 
 func (e *edit) detach(b *Backend, c Command) error {
+	failedPrimary := b.Name == e.Primary && b.Status == StatusDown
 	switch {
-	case b.Name == e.Primary && b.Status == StatusDown && e.Operation == nil && e.Format >= Release100:
+	case failedPrimary && e.Operation == nil && e.Format >= Release100:
 		// By detaching a primary that is down, the operator gives it up.
 		e.clearPrimary(c)
 	case b.Name == e.Primary:
@@ -615,9 +620,9 @@ func (e *edit) detach(b *Backend, c Command) error {
 		return fmt.Errorf("%s is %s", b.Name, b.Status)
 	case b.Status == StatusDetached && c.Until.IsZero():
 		return nil
-	case e.Operation != nil && (e.Operation.Candidate == b.Name || e.Operation.Target == b.Name):
+	case e.Operation.hasSuccessor(b.Name):
 		return fmt.Errorf("%s is being promoted", b.Name)
-	case e.Operation != nil && e.Operation.Kind.Planned() && e.Operation.Old == b.Name:
+	case e.Operation.ShutsDown(b.Name):
 		return fmt.Errorf("%s must stay attached until the %s ends, in case it fails", b.Name, e.Operation.Kind)
 	}
 	// Cancel a rebuild that is in progress. If b.Rebuild is set, it stays set, so the server is rebuilt after
@@ -625,7 +630,7 @@ func (e *edit) detach(b *Backend, c Command) error {
 	b.Recovery = nil
 	e.setStatusAndRole(b, StatusDetached, b.Role)
 	b.Until = c.Until
-	if e.Successor == b.Name || e.Guarantee != nil && e.Guarantee.Accepted == b.Name || e.Disk != nil && (e.Disk.Accepted == b.Name || e.Disk.Standby == b.Name) {
+	if e.hasAcceptedLossFor(b.Name) {
 		e.withdrawAcceptedLoss()
 	}
 	e.addEvent(Event{Kind: EventNodeDetached, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})

@@ -89,7 +89,7 @@ func (e *edit) checkTarget(old *Backend, target string) error {
 		return fmt.Errorf("%s is not the primary", old.Name)
 	case t == nil:
 		return fmt.Errorf("no backend %q", target)
-	case t.Name == e.Primary && e.Restart != nil && (!e.OnDisk(t.Name) || e.Restart.AfterUpdate()):
+	case t.Name == e.Primary && e.mayRestartInPlace(t.Name):
 		// A rolling restart restarts the primary in place (see Operation.InPlace).
 	case t.Name == e.Primary:
 		return fmt.Errorf("%s is the primary", t.Name)
@@ -119,7 +119,8 @@ func (e *edit) advance(c Command) error {
 	}
 	o := *e.Operation
 	forced := o.Phase == PhaseStop && c.Phase == PhaseDetach
-	if !o.canAdvanceTo(c.Phase) || o.Phase == PhasePromote || forced && e.Format < Release101 {
+	needsNewerFormat := forced && e.Format < Release101
+	if !o.canAdvanceTo(c.Phase) || o.Phase == PhasePromote || needsNewerFormat {
 		return fmt.Errorf("%s cannot advance from phase %s to %s", o.Kind.Indefinite(), o.Phase, c.Phase)
 	}
 	// The old primary cannot shut down cleanly, so the switchover continues as a failover. That promotes the
@@ -132,9 +133,9 @@ func (e *edit) advance(c Command) error {
 		switch {
 		case b == nil:
 			return fmt.Errorf("no backend %q", c.Backend)
-		case b.Rebuild || b.Status == StatusDetached || b.Status == StatusRecovering && e.Format < Release020:
+		case e.barsPromotion(b):
 			return fmt.Errorf("%s cannot be promoted (status: %s, needs a rebuild: %t)", b.Name, b.Status, b.Rebuild)
-		case o.Kind.Planned() && (b.Name != o.Target || o.InPlace()):
+		case o.Kind.Planned() && !o.switchesTo(b.Name):
 			return fmt.Errorf("%s is not the target %s", b.Name, o.Target)
 		}
 		if err := e.transferDisk(o.Old, b); err != nil {
@@ -158,8 +159,10 @@ func (e *edit) advance(c Command) error {
 	if o.Phase == PhaseConvert && c.Phase == PhasePromote {
 		e.setAside(e.Backend(o.Old))
 	}
+	failed := c.Reason != "" || c.Cause != nil
+	restartsAsPlanned := c.Phase == PhaseRestart && o.InPlace() && !failed
 	// The old primary is stopped now, and reads its files when it starts again.
-	if c.Phase == PhasePromote || c.Phase == PhaseRestart && o.InPlace() && c.Reason == "" && c.Cause == nil {
+	if c.Phase == PhasePromote || restartsAsPlanned {
 		e.markRestarted(o.Old)
 	}
 	if o.Phase == PhaseDrain {
@@ -174,6 +177,13 @@ func (e *edit) advance(c Command) error {
 	e.recordWALEnds(c)
 	e.addEvent(Event{Kind: operationEvents[o.Kind].step, Backend: c.Backend, Detail: c.Phase.String(), Reason: c.Reason, Cause: c.Cause})
 	return nil
+}
+
+// barsPromotion reports whether the record of b rules out its promotion. Since Release020, a server keeps its old data
+// during a rebuild, and may be promoted with it (S5).
+func (s *State) barsPromotion(b *Backend) bool {
+	oldDataGone := b.Status == StatusRecovering && s.Format < Release020
+	return b.Rebuild || b.Status == StatusDetached || oldDataGone
 }
 
 // abandon gives up on a standby that was ordered to promote itself. Its promotion may still complete, with
@@ -327,7 +337,7 @@ func (e *edit) recover(b *Backend, c Command) error {
 		return fmt.Errorf("%s has no agent", b.Name)
 	case e.OnDisk(b.Name):
 		return fmt.Errorf("%s is on a DRBD disk, which DRBD resynchronizes without a rebuild", b.Name)
-	case e.Operation != nil && (e.Operation.Candidate == b.Name || e.Operation.Target == b.Name):
+	case e.Operation.hasSuccessor(b.Name):
 		return fmt.Errorf("%s is being promoted", b.Name)
 	case e.Primary == "":
 		return errors.New("there is no primary to copy from")
@@ -340,7 +350,9 @@ func (e *edit) recover(b *Backend, c Command) error {
 		e.addEvent(Event{Kind: EventRecoveryBegins, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 		return nil
 	}
-	b.Rebuild = b.Rebuild || c.InPlace || e.Format < Release020 || b.Role != RoleStandby && b.Status != StatusRecovering
+	removesDataFirst := c.InPlace || e.Format < Release020
+	neverStandby := b.Role != RoleStandby && b.Status != StatusRecovering
+	b.Rebuild = b.Rebuild || removesDataFirst || neverStandby
 	e.setStatusAndRole(b, StatusRecovering, RoleUnknown)
 	e.addEvent(Event{Kind: EventRecoveryBegins, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	b.Recovery = &Recovery{ID: e.Epoch, InPlace: c.InPlace, FromPrimary: c.FromPrimary}

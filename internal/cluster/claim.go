@@ -43,8 +43,11 @@ func (e *edit) claim(c Command) error {
 	if c.Claim == nil {
 		return errors.New("the command describes no claim")
 	}
-	switch old := e.Claim(c.Claim.Token); {
-	case old == nil && !e.at.Before(c.Claim.Expires), old != nil && !e.at.Before(old.Until):
+	old := e.Claim(c.Claim.Token)
+	tokenExpired := old == nil && !e.at.Before(c.Claim.Expires)
+	claimExpired := old != nil && !e.at.Before(old.Until)
+	switch {
+	case tokenExpired || claimExpired:
 		return ErrExpired
 	case old != nil && !old.SameHost(*c.Claim):
 		return ErrClaimed

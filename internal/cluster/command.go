@@ -278,7 +278,8 @@ func (c Command) For(s *State) Command {
 
 // stored returns either the text or the code with which s stores a cause.
 func (s *State) stored(c *cause.Cause) (string, *cause.Cause) {
-	if s.Format < Release110 || c.Is(cause.Quoted) || s.Format < Release120 && c.Is(cause.CertificateRejected) {
+	codeTooNew := s.Format < Release120 && c.Is(cause.CertificateRejected)
+	if s.Format < Release110 || c.Is(cause.Quoted) || codeTooNew {
 		return c.Sentence(), nil
 	}
 	return "", c
@@ -291,12 +292,12 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 func (c Command) requiredFormat() int {
 	switch {
 	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil, c.Kind == KindBegin && c.Override,
-		c.Cause.Is(cause.Updated, cause.CrashRecovery), c.CatchUp != nil && (c.CatchUp.Sooner || c.CatchUp.Named):
+		c.Cause.Is(cause.Updated, cause.CrashRecovery), c.CatchUp != nil && c.CatchUp.needsRelease130():
 		return Release130
 	case c.Sites != nil, c.Chosen != nil && c.Chosen.Rule.OtherSite, c.CatchUp != nil && c.CatchUp.Near:
 		return Release120
 	case c.Kind >= KindDowngrade, c.FromPrimary, c.CatchUp != nil && c.CatchUp.Limited, c.Cause != nil && c.Cause.Inner.Is(cause.RefusesLogins, cause.NoStandbyAdmits, cause.NoneUpgraded, cause.OnlyUpgraded),
-		c.Cause.Is(cause.CertificateRejected), c.Upgrade != nil && (c.Upgrade.Shared != nil || c.Upgrade.Crashed || c.Upgrade.Link != ""):
+		c.Cause.Is(cause.CertificateRejected), c.Upgrade != nil && c.Upgrade.needsRelease120():
 		return Release120
 	case c.Kind >= KindMarks, c.Cause != nil, c.Shared != nil, c.Logical != nil, c.Slots != nil, c.Upgrade != nil,
 		c.Kind == KindClearPrimary && c.Override:
@@ -313,6 +314,10 @@ func (c Command) requiredFormat() int {
 	}
 	return 0
 }
+
+func (c *CatchUp) needsRelease130() bool { return c.Sooner || c.Named }
+
+func (u *Upgrade) needsRelease120() bool { return u.Shared != nil || u.Crashed || u.Link != "" }
 
 // Spec holds the settings of a backend from the configuration file.
 type Spec struct {

@@ -34,7 +34,10 @@ func IsDigest(value string) bool { return strings.HasPrefix(value, digestPrefix)
 // different keys. They cannot be compared then, and count as equal.
 func SameValue(a, b string) bool {
 	key := func(digest string) string { return digest[:strings.LastIndexByte(digest, ':')] }
-	return a == b || IsDigest(a) && IsDigest(b) && key(a) != key(b)
+	if a == b {
+		return true
+	}
+	return IsDigest(a) && IsDigest(b) && key(a) != key(b)
 }
 
 // Differing returns the sorted names whose values differ between v and other.

@@ -16,7 +16,8 @@ func (all Reports) agent(b *Backend) *Local {
 // RecoveringPrimary returns the report on the last primary if it is in crash recovery outside an operation, and otherwise nil.
 func (all Reports) RecoveringPrimary(s *State) *Local {
 	l := all.agent(s.Backend(s.LastPrimary()))
-	if l == nil || l.Server != ServerStarting || l.Work.Kind != WorkCrashRecovery || s.Operation != nil {
+	inCrashRecovery := l.ServerIs(ServerStarting) && l.Work.Kind == WorkCrashRecovery
+	if !inCrashRecovery || s.Operation != nil {
 		return nil
 	}
 	return l
@@ -31,8 +32,7 @@ func (s *State) MayInterruptRecovery() bool {
 // RunningStandby returns the report on a standby that a failover could use, or nil if the named backend is none.
 func (all Reports) RunningStandby(s *State, name string) *Local {
 	b := s.Backend(name)
-	if l := all.agent(b); l != nil && l.Server == ServerStandby && !l.Marker && !l.Replaying && !b.Rebuild &&
-		b.Status != StatusDetached && b.Status != StatusRecovering && l.SystemID == s.SystemID && s.Continues(l.Timeline, l.End, l.History) {
+	if l := all.agent(b); s.OwnStandby(l) && b.EligibleWith(l) && s.Continues(l.Timeline, l.End, l.History) {
 		return l
 	}
 	return nil
@@ -43,13 +43,15 @@ func (all Reports) RunningStandby(s *State, name string) *Local {
 func (all Reports) HaveAllCommits(s *State) bool {
 	primary := s.Backend(s.LastPrimary())
 	missing := slices.DeleteFunc(slices.Clone(s.Sync.Standbys), func(name string) bool { return all.RunningStandby(s, name) != nil })
-	return s.Sync.Method != SyncNone && len(missing) < min(s.Sync.Num, len(s.Sync.Standbys)) &&
-		primary != nil && s.Guarantee.AtStake(primary.Name) == "" && !s.weakened(primary)
+	enoughRunning := s.Sync.Method != SyncNone && len(missing) < min(s.Sync.Num, len(s.Sync.Standbys))
+	commitsWaited := primary != nil && s.Guarantee.AtStake(primary.Name) == "" && !s.weakened(primary)
+	return enoughRunning && commitsWaited
 }
 
 // weakened reports whether the primary b may have acknowledged commits without its synchronous standbys.
 func (s *State) weakened(b *Backend) bool {
-	return b.Status != StatusUp && b.Weakened || slices.ContainsFunc(s.Problems, func(p Problem) bool {
+	whenLastUp := b.Status != StatusUp && b.Weakened
+	return whenLastUp || slices.ContainsFunc(s.Problems, func(p Problem) bool {
 		return p.Backend == b.Name && slices.Contains([]ProblemKind{ProblemGuaranteeVoid, ProblemDurability, ProblemImpostor, ProblemSyncChanged}, p.Kind)
 	})
 }
@@ -60,7 +62,11 @@ func (all Reports) SlotsLostBy(s *State, standby *Local) []SlotCopies {
 	return slices.DeleteFunc(all.SlotCopies(s, all.PrimarySlots(s)), func(c SlotCopies) bool {
 		return !slices.ContainsFunc(s.Backends, func(b Backend) bool {
 			l := all.RunningStandby(s, b.Name)
-			return l != nil && (b.Name == standby.Backend || l.End > standby.End && b.Preference.Promotable()) && !slices.Contains(c.Ready, b.Name)
+			if l == nil || slices.Contains(c.Ready, b.Name) {
+				return false
+			}
+			mayWinInstead := l.End > standby.End && b.Preference.Promotable()
+			return b.Name == standby.Backend || mayWinInstead
 		})
 	})
 }

@@ -70,7 +70,11 @@ func (s *State) Holding() uint64 {
 // Passive reports whether a backend is a DRBD host that must not run the server, because the other host owns
 // the disk or a standby has replaced both hosts.
 func (s *State) Passive(backend string) bool {
-	return s.OnDisk(backend) && (s.Disk.Aside() || s.Disk.Holder != "" && s.Disk.Holder != backend)
+	if !s.OnDisk(backend) {
+		return false
+	}
+	otherHostOwns := s.Disk.Holder != "" && s.Disk.Holder != backend
+	return s.Disk.Aside() || otherHostOwns
 }
 
 // WhyPassive returns the reason why a DRBD host for which Passive is true must not run the server.
@@ -108,7 +112,8 @@ func (s *State) disksBehind() (all []Problem) {
 // disksAside returns the problems to report after a streaming standby has replaced the server on the DRBD
 // disk. There is one for each DRBD host whose disk was up to date at that time.
 func (s *State) disksAside() (all []Problem) {
-	if s.Disk == nil || !s.Disk.Aside() || s.Operation != nil && s.OnDisk(s.Operation.Old) {
+	stillReplacing := s.Operation != nil && s.OnDisk(s.Operation.Old)
+	if s.Disk == nil || !s.Disk.Aside() || stillReplacing {
 		return nil
 	}
 	var since time.Time
@@ -234,8 +239,11 @@ func (s *State) lossAccepted(next string) bool {
 	for _, e := range slices.Backward(s.Events) {
 		// An operator's acceptance no longer counts if the primary has changed since then, or if both disks
 		// have been in sync again.
-		if e.Kind == EventPrimary || e.Kind == EventDiskCurrent || e.Kind == EventLossAccepted && e.Backend == next {
-			return e.Kind == EventLossAccepted
+		if e.Kind == EventPrimary || e.Kind == EventDiskCurrent {
+			return false
+		}
+		if e.Kind == EventLossAccepted && e.Backend == next {
+			return true
 		}
 	}
 	return false
@@ -282,7 +290,8 @@ func (e *edit) recordDiskChange(b *Backend, c Command) error {
 			event.Backend = b.Name
 		}
 	}
-	if err != nil || len(next.Current) == len(e.Disk.Current) && next.Since == e.Disk.Since {
+	unchanged := len(next.Current) == len(e.Disk.Current) && next.Since == e.Disk.Since
+	if err != nil || unchanged {
 		return err
 	}
 	e.Disk = &next

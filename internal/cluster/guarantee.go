@@ -53,6 +53,12 @@ type GuaranteedBy struct {
 	Since time.Time `json:"since,omitzero"`
 }
 
+// Enforced reports whether pgproxy has chosen the synchronous standbys, and that choice is in effect. g may be nil.
+func (g *Guarantee) Enforced() bool { return g != nil && g.InForce }
+
+// Strict reports whether failover.synchronous is strict. g may be nil.
+func (g *Guarantee) Strict() bool { return g != nil && g.Rule.Strict }
+
 // Names returns the backends that commits wait for.
 func (g *Guarantee) Names() []string {
 	all := make([]string, len(g.Standbys))
@@ -89,8 +95,11 @@ func (g *Guarantee) syncRecord() Sync {
 // acknowledged under g. That is the case if s names no standby, or if g makes every standby in s confirm each
 // commit. It returns false if s describes asynchronous replication.
 func (g *Guarantee) preserves(s Sync) bool {
-	all := g.Num == len(g.Standbys) && !slices.ContainsFunc(s.Standbys, func(name string) bool { return g.By(name) == nil })
-	return s.Method != SyncNone && (all || len(s.Standbys) == 0)
+	if s.Method == SyncNone {
+		return false
+	}
+	allConfirm := g.Num == len(g.Standbys) && !slices.ContainsFunc(s.Standbys, func(name string) bool { return g.By(name) == nil })
+	return allConfirm || len(s.Standbys) == 0
 }
 
 // By returns the entry of a backend in Standbys. It returns nil if there is none or if g is nil.
@@ -126,7 +135,10 @@ type Chosen struct {
 
 // Is reports whether g has the same rule and standbys as c.
 func (c *Chosen) Is(g *Guarantee) bool {
-	return g != nil && c.Rule == g.Rule && c.Num == g.Num && slices.Equal(c.Names, g.Names())
+	if g == nil {
+		return false
+	}
+	return c.Rule == g.Rule && c.Num == g.Num && slices.Equal(c.Names, g.Names())
 }
 
 // String formats the choice, for example "first 1 of [h2]" or "nobody". Apply stores the result in the State,
@@ -218,7 +230,8 @@ func (e *edit) chooseSyncStandbys(c Command) error {
 	for i := range e.Backends {
 		b := &e.Backends[i]
 		was, is := e.Guarantee.By(b.Name) != nil, next.By(b.Name) != nil
-		if was != is || is && e.Guarantee.Rule.Method != next.Rule.Method {
+		methodChanges := was && is && e.Guarantee.Rule.Method != next.Rule.Method
+		if was != is || methodChanges {
 			b.Listed = e.at
 		}
 	}
@@ -264,7 +277,8 @@ func (e *edit) confirmSyncStandbys(c Command) error {
 // standby b has been rebuilt. Its new data may lack commits that it confirmed earlier. While a change of the
 // synchronous standbys is not in effect yet, this applies to any rebuilt standby.
 func (e *edit) suspendAfterRebuild(b *Backend) {
-	if e.Guarantee == nil || e.Guarantee.InForce && e.Guarantee.By(b.Name) == nil {
+	confirmedNothing := e.Guarantee.Enforced() && e.Guarantee.By(b.Name) == nil
+	if e.Guarantee == nil || confirmedNothing {
 		return
 	}
 	e.Guarantee = e.Guarantee.suspend(e.Epoch, e.at, b.Name)
@@ -291,15 +305,17 @@ var errFailoverOff = errors.New("failover is off, so the primary cannot be repla
 // acceptLoss records an operator's command to promote b even though it may lack acknowledged commits. c.Override
 // states that b is State.OnlyUpgraded, and ends its rebuild.
 func (e *edit) acceptLoss(b *Backend, c Command) error {
-	upgraded := c.Override && e.OldVersion() != nil && b.Rebuild && b.Status != StatusDetached
+	upgraded := c.Override && e.awaitsNewVersion(b)
 	if upgraded {
 		e.endRebuild(b, c)
 	}
 	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
 	// A failover can also wait without failover.synchronous, for example because the standby has lost WAL.
 	waits := e.Format >= Release110 && slices.ContainsFunc(e.Problems, Problem{Kind: ProblemNotReplaced, Backend: e.LastPrimary()}.Same)
+	guardsCommits := e.Guarantee != nil || disk
+	needsOperator := !b.Preference.Promotable() || waits || upgraded
 	switch {
-	case e.Guarantee == nil && !disk && b.Preference.Promotable() && !waits && !upgraded:
+	case !guardsCommits && !needsOperator:
 		return errors.New("failover.synchronous is off; use pgproxy detach to give up a lost server")
 	case e.FailoverOff:
 		return errFailoverOff
@@ -311,11 +327,19 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 		return fmt.Errorf("%s is the primary and has not failed", e.Primary)
 	case disk:
 		return e.acceptDiskLoss(b, c)
-	case e.Guarantee == nil && e.Successor == b.Name, e.Guarantee != nil && e.Guarantee.Accepted == b.Name:
+	case e.alreadyAccepted(b.Name):
 		return nil
 	}
 	e.recordAcceptedLoss(b.Name, c)
 	return nil
+}
+
+// alreadyAccepted reports whether recordAcceptedLoss has recorded the given standby.
+func (s *State) alreadyAccepted(standby string) bool {
+	if s.Guarantee == nil {
+		return s.Successor == standby
+	}
+	return s.Guarantee.Accepted == standby
 }
 
 func (e *edit) recordAcceptedLoss(standby string, c Command) {
@@ -327,6 +351,19 @@ func (e *edit) recordAcceptedLoss(standby string, c Command) {
 		e.Guarantee = &next
 	}
 	e.addEvent(Event{Kind: EventLossAccepted, Backend: standby, Reason: c.Reason, Cause: c.Cause})
+}
+
+// hasAcceptedLossFor reports whether a pending promote --accept-loss names the backend.
+func (s *State) hasAcceptedLossFor(backend string) bool {
+	switch {
+	case s.Successor == backend:
+		return true
+	case s.Guarantee != nil && s.Guarantee.Accepted == backend:
+		return true
+	case s.Disk == nil:
+		return false
+	}
+	return s.Disk.Accepted == backend || s.Disk.Standby == backend
 }
 
 // withdrawAcceptedLoss cancels a pending promote --accept-loss.

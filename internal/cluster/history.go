@@ -39,7 +39,10 @@ type Change struct {
 
 // EmptiedUnlogged reports whether the change is the rollback of an upgrade that has emptied the unlogged tables.
 func (c Change) EmptiedUnlogged() bool {
-	return c.Upgrade != nil && !c.Upgrade.Committed && (c.From != c.To || c.Upgrade.Crashed)
+	if c.Upgrade == nil || c.Upgrade.Committed {
+		return false
+	}
+	return c.From != c.To || c.Upgrade.Crashed
 }
 
 // Loss is the amount of WAL that a former primary had and the new primary does not have. That WAL is
@@ -59,7 +62,7 @@ type Interruption struct {
 
 // acceptsWrites reports whether there is a primary for new transactions. It ignores a pause.
 func (s *State) acceptsWrites() bool {
-	return s.Primary != "" && (s.Operation == nil || s.Operation.Phase != PhaseDrain)
+	return s.Primary != "" && !s.Operation.InPhase(PhaseDrain)
 }
 
 // recordChange compares the new State with the previous one. It starts an Interruption when writes stop, and
@@ -77,7 +80,7 @@ func (e *edit) recordChange(before *State, c Command) {
 			i.Since = old.Since
 		}
 		e.Interruption = &i
-	} else if !is || was && before.Primary == e.Primary && before.Timeline == e.Timeline {
+	} else if uninterrupted := was && before.Primary == e.Primary && before.Timeline == e.Timeline; !is || uninterrupted {
 		return
 	}
 	if !e.acceptsWrites() {
@@ -98,15 +101,18 @@ func (e *edit) recordChange(before *State, c Command) {
 		change.Upgrade = new(*e.Upgrade)
 		change.Upgrade.Old = nil // The settings may be large or secret.
 	}
-	replaced := c.Override && (before.SystemID != e.SystemID || before.Timeline > e.Timeline) || c.Renew && e.Format >= Release110
+	otherLineage := before.SystemID != e.SystemID || before.Timeline > e.Timeline
+	overridden := c.Override && otherLineage
+	renewed := c.Renew && e.Format >= Release110
 	restored := e.Format >= Release130 && change.Cause.Is(cause.DataReplaced)
-	if (replaced || restored) && change.From != "" {
+	dataReplaced := overridden || renewed || restored
+	if dataReplaced && change.From != "" {
 		change.Unknown, change.UnknownCause = e.stored(&cause.Cause{Code: cause.DataReplaced, Backend: change.To})
 	} else if e.Forsaken(change.From) {
 		change.UnknownCause = &cause.Cause{Code: cause.Downgraded}
 	} else if before.Restored {
 		change.Unknown, change.UnknownCause = e.stored(&cause.Cause{Code: cause.OldWALGone, Backend: change.From})
-	} else if o := before.Operation; change.From == change.To || o != nil && o.Kind.Planned() {
+	} else if change.From == change.To || before.Operation.planned() {
 		// Nothing is lost if the same server continues, or if a switchover has sent all WAL to the new
 		// primary.
 		change.Lost = &Loss{}

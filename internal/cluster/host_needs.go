@@ -21,7 +21,10 @@ type HostNeed struct {
 }
 
 // Unmet reports whether the host lacks the collation or the file, or may sort text in another order than the indexes.
-func (n HostNeed) Unmet() bool { return n.Missing || n.Recorded != "" && n.Recorded != n.Actual }
+func (n HostNeed) Unmet() bool {
+	otherVersion := n.Recorded != "" && n.Recorded != n.Actual
+	return n.Missing || otherVersion
+}
 
 // Name describes the collation or the file.
 func (n HostNeed) Name() string {

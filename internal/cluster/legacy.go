@@ -104,10 +104,11 @@ func (e *edit) leaveLegacy() {
 // ends the problem.
 func (e *edit) setLegacyProblem(b *Backend, text string) {
 	old := e.Problem(b.Name)
+	unchanged := old != nil && old.LegacyText() == text
 	switch {
 	case text == "" && old != nil:
 		e.endProblem(*old)
-	case text == "" || old != nil && old.LegacyText() == text:
+	case text == "" || unchanged:
 	default:
 		p := parseLegacyProblem(b.Name, text, e.at)
 		e.dropProblems(func(q Problem) bool { return q.Backend == b.Name && !q.Same(p) })

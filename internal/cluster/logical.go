@@ -190,7 +190,8 @@ func (e *edit) moveSlots(timeline uint32, mayLack bool) {
 			next.Slots, next.Unchecked = append(next.Slots, LogicalSlot{Name: s.Name, Protected: s.Protected}), true
 		}
 	}
-	next.Copied = next.Unchecked && old.Mode != SlotsOff && (mayLack || old.Copied)
+	onlyCopiesCount := mayLack || old.Copied
+	next.Copied = next.Unchecked && old.Mode != SlotsOff && onlyCopiesCount
 	if plan != nil {
 		next.Standbys = plan.Standbys
 	}

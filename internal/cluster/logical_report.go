@@ -89,18 +89,31 @@ func (all Reports) SlotCopies(s *State, slots []SlotState) (found []SlotCopies) 
 		c := SlotCopies{SlotState: slot, Protected: recorded.Protected || record.Mode == SlotsAll}
 		for i := range s.Backends {
 			b := &s.Backends[i]
+			mayBePromoted := s.UpStandby(b.Name) != nil && b.Agent != "" && b.Preference.Promotable()
 			switch own := all.logical(b).Valid(slot.Name); {
 			case b.Name == s.LastPrimary():
-			case s.Shares(s.LastPrimary(), b.Name),
-				own != nil && (record.Mode == SlotsOff || own.Synced && (s.Format < Release110 || recorded.Held && record.Holds(b.Name))):
+			case s.Shares(s.LastPrimary(), b.Name), own != nil && s.copySurvives(record, recorded, own, b.Name):
 				c.Ready = append(c.Ready, b.Name)
-			case c.Protected && s.UpStandby(b.Name) != nil && b.Agent != "" && b.Preference.Promotable():
+			case c.Protected && mayBePromoted:
 				c.Missing = append(c.Missing, b.Name)
 			}
 		}
 		found = append(found, c)
 	}
 	return found
+}
+
+// copySurvives reports whether a standby's copy of a recorded slot would survive the promotion of that standby (S13).
+func (s *State) copySurvives(record *Logical, recorded LogicalSlot, copied *SlotState, standby string) bool {
+	switch {
+	case record.Mode == SlotsOff: // pgproxy drops no slot
+		return true
+	case !copied.Synced:
+		return false
+	case s.Format < Release110: // no holders are recorded
+		return true
+	}
+	return recorded.Held && record.Holds(standby)
 }
 
 // LostBy returns the slots that would not survive the promotion of a backend.

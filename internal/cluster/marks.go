@@ -46,7 +46,7 @@ func (all Reports) Flushed(s *State, before map[string]LSN) map[string]LSN {
 		b := &s.Backends[i]
 		end := before[b.Name]
 		// A standby that refuses logins reports a position that it may not have flushed.
-		if l := all[b.Agent].Local; l != nil && l.Backend == b.Name && l.Server == ServerStandby && l.SystemID == s.SystemID && l.Timeline == s.Timeline {
+		if l := all[b.Agent].Local; l.Describes(b) && s.OwnStandby(l) && l.Timeline == s.Timeline {
 			end = max(end, l.Streamed)
 		}
 		if end > 0 && !b.Rebuild && b.Recovery == nil {

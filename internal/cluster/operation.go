@@ -120,6 +120,34 @@ func (o *Operation) BarrierBegun() bool {
 	return o != nil && o.Phase != PhaseCheckpoint && o.Phase != PhaseDrain
 }
 
+// Is reports whether an operation of the given kind is in progress. o may be nil.
+func (o *Operation) Is(kind OperationKind) bool { return o != nil && o.Kind == kind }
+
+// InPhase reports whether an operation is in the given phase. o may be nil.
+func (o *Operation) InPhase(phase Phase) bool { return o != nil && o.Phase == phase }
+
+// Promotes reports whether the promotion of the backend has been ordered. o may be nil.
+func (o *Operation) Promotes(backend string) bool {
+	return o.InPhase(PhasePromote) && backend == o.Candidate
+}
+
+// ShutsDown reports whether the backend is the old primary of a switchover or an upgrade. o may be nil.
+func (o *Operation) ShutsDown(backend string) bool { return o.planned() && o.Old == backend }
+
+// planned reports whether a switchover or an upgrade is in progress. o may be nil.
+func (o *Operation) planned() bool { return o != nil && o.Kind.Planned() }
+
+// hasSuccessor reports whether the leader or an operator has chosen the backend as the next primary. o may be nil.
+func (o *Operation) hasSuccessor(backend string) bool {
+	if o == nil {
+		return false
+	}
+	return o.Candidate == backend || o.Target == backend
+}
+
+// switchesTo reports whether the backend is the target, and is not merely restarted in place.
+func (o *Operation) switchesTo(backend string) bool { return backend == o.Target && !o.InPlace() }
+
 // canAdvanceTo reports whether the operation may move from its current phase to next.
 func (o *Operation) canAdvanceTo(next Phase) bool {
 	switch o.Phase {
@@ -128,9 +156,16 @@ func (o *Operation) canAdvanceTo(next Phase) bool {
 	case PhaseDrain:
 		return next == PhaseBarrier
 	case PhaseBarrier:
-		return next == PhaseDetach && o.Kind == Failover || next == PhaseStop && o.Kind.Planned()
+		if o.Kind.Planned() {
+			return next == PhaseStop
+		}
+		return next == PhaseDetach && o.Kind == Failover
 	case PhaseStop:
-		return next == PhasePromote && o.Kind != MajorUpgrade || next == PhaseConvert && o.Kind == MajorUpgrade || next == PhaseRestart || next == PhaseDetach
+		stopFailed := next == PhaseRestart || next == PhaseDetach
+		if o.Kind == MajorUpgrade {
+			return next == PhaseConvert || stopFailed
+		}
+		return next == PhasePromote || stopFailed
 	case PhaseConvert:
 		return next == PhasePromote || next == PhaseRestart
 	case PhaseDetach:

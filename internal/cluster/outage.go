@@ -53,9 +53,9 @@ func (e *edit) setOutage(c Command) error {
 		return nil
 	}
 	next := Outage{Since: e.at.Add(-c.Silent), Cause: c.Reason, Coded: c.Cause, SQLState: c.SQLState, First: c.Reason, FirstCoded: c.Cause, Stated: e.at}
-	if n := len(e.Changes); n > 0 && e.Changes[n-1].Outage && e.Changes[n-1].At.After(next.Since) && !e.Changes[n-1].At.After(e.at) {
+	if ended, ok := e.LastOutageEnd(e.at); ok && ended.After(next.Since) {
 		// Start no earlier than the end of the previous outage, so that no time is counted twice.
-		next.Since = e.Changes[n-1].At
+		next.Since = ended
 	}
 	if was != nil {
 		if next.Since = was.Since; was.First != "" || was.FirstCoded != nil {
@@ -91,7 +91,8 @@ func (e *edit) recordOutage(o *Outage, unknown *cause.Cause) {
 	if last.From == last.To && last.Kind == OperationUnknown {
 		last.Reason, last.Cause = e.stored(o.first())
 	}
-	if last.From == last.To && last.Lost != nil && unknown != nil && e.Format >= Release110 {
+	countedAsLossless := last.From == last.To && last.Lost != nil
+	if countedAsLossless && unknown != nil && e.Format >= Release110 {
 		last.Lost = nil
 		last.Unknown, last.UnknownCause = e.stored(unknown)
 	}
@@ -100,6 +101,16 @@ func (e *edit) recordOutage(o *Outage, unknown *cause.Cause) {
 		c := &e.Changes[i]
 		c.NoWrites, since = max(c.NoWrites, c.At.Sub(since)), c.At
 	}
+}
+
+// LastOutageEnd returns the time of the newest entry of Changes, and whether that entry has ended an outage by now. The
+// clock of an earlier leader may have been ahead.
+func (s *State) LastOutageEnd(now time.Time) (time.Time, bool) {
+	if len(s.Changes) == 0 {
+		return time.Time{}, false
+	}
+	last := &s.Changes[len(s.Changes)-1]
+	return last.At, last.Outage && !last.At.After(now)
 }
 
 // LastChange returns the most recent entry of Changes that is not merely an outage, or nil if there is none.

@@ -82,9 +82,13 @@ func (o *Outcome) Failing() *Failure {
 	return o.Failure
 }
 
+// settled reports whether the member's writes have not failed within timing.WritesSettled.
+func (o *Outcome) settled() bool { return o.Failure == nil || o.Failure.Ended >= timing.WritesSettled }
+
 // Silent reports whether a silence could explain the failure, because nothing has refused the write.
 func (f *Failure) Silent() bool {
-	return f.Step == StepNoLease || f.Step.Probed() && f.SQLState == "" && !f.Certificate
+	unanswered := f.Step.Probed() && f.SQLState == "" && !f.Certificate
+	return f.Step == StepNoLease || unanswered
 }
 
 // LoginRefused reports whether the server rejects the member's credentials.
@@ -120,11 +124,17 @@ func (all Reports) CannotServe(member string, now time.Time, patience time.Durat
 	}
 	f := r.Outcome.Failing()
 	switch {
-	case f == nil || !f.Step.Probed() || f.Probed < timing.OutageAfter || f.Silent() && f.Probed < patience:
+	case f == nil || !f.Step.Probed() || f.Probed < timing.OutageAfter:
+		return ""
+	case f.Silent() && f.Probed < patience:
 		return ""
 	case f.LoginRefused():
 		return f.Backend + " refuses this member's monitor role"
-	case f.Hangs && f.Probed < timing.WriteProbeHangs, !f.Hangs && affectsAllMembers(f.SQLState), !all.othersWrite(member, r.At.Add(-f.Probed), now):
+	case f.Hangs && f.Probed < timing.WriteProbeHangs:
+		return ""
+	case !f.Hangs && affectsAllMembers(f.SQLState):
+		return ""
+	case !all.othersWrite(member, r.At.Add(-f.Probed), now):
 		return ""
 	}
 	return "its " + string(f.Step) + " on " + f.Backend + " fails, while other members can write"
@@ -133,16 +143,17 @@ func (all Reports) CannotServe(member string, now time.Time, patience time.Durat
 // affectsAllMembers reports whether a SQLSTATE is caused by the server's load, locks or state. Such an error
 // says nothing about the member that gets it, even if another member happens to succeed.
 func affectsAllMembers(code string) bool {
-	return pgerrcode.IsInsufficientResources(code) || pgerrcode.IsOperatorIntervention(code) ||
-		code == pgerrcode.LockNotAvailable || code == pgerrcode.ReadOnlySQLTransaction
+	loadOrLocks := pgerrcode.IsInsufficientResources(code) || code == pgerrcode.LockNotAvailable
+	serverState := pgerrcode.IsOperatorIntervention(code) || code == pgerrcode.ReadOnlySQLTransaction
+	return loadOrLocks || serverState
 }
 
 // othersWrite reports whether another member has committed after the given time. A member that recovered less
 // than timing.WritesSettled ago does not count.
 func (all Reports) othersWrite(member string, after, now time.Time) bool {
 	for name, r := range all {
-		o := r.Outcome
-		if name != member && now.Sub(r.At) < timing.StaleReport && r.CommittedAfter(after) && !o.Assumed && (o.Failure == nil || o.Failure.Ended >= timing.WritesSettled) {
+		writes := r.ProvesCommitAfter(after) && r.Outcome.settled()
+		if name != member && !r.Stale(now) && writes {
 			return true
 		}
 	}
@@ -152,7 +163,13 @@ func (all Reports) othersWrite(member string, after, now time.Time) bool {
 // CommittedAfter reports whether a write probe of the member has succeeded after t, and none has failed since.
 func (r Reported) CommittedAfter(t time.Time) bool {
 	o := r.Outcome
-	return o != nil && o.Failing() == nil && o.Committed > 0 && r.At.Add(-o.Committed).After(t)
+	lastSucceeded := o != nil && o.Failing() == nil && o.Committed > 0
+	return lastSucceeded && r.At.Add(-o.Committed).After(t)
+}
+
+// ProvesCommitAfter is like CommittedAfter, but does not count a write probe that was only assumed to succeed.
+func (r Reported) ProvesCommitAfter(t time.Time) bool {
+	return r.CommittedAfter(t) && !r.Outcome.Assumed
 }
 
 // Unavailable returns since when and why clients cannot connect to a virtual IP. The cause is nil if they

@@ -62,12 +62,15 @@ func (all Reports) PatroniAbstains(now time.Time) (paused bool) {
 func (all Reports) aloneWithoutPatroni(member string, now time.Time) bool {
 	r := all[member]
 	f := r.Outcome.Failing()
-	if p := r.Patroni; p == nil || p.Leader != "" || p.Trouble == "" || f == nil || f.Step != StepNoPrimary {
+	findsNoLeader := r.Patroni != nil && r.Patroni.Leader == "" && r.Patroni.Trouble != ""
+	lacksPrimary := f != nil && f.Step == StepNoPrimary
+	if !findsNoLeader || !lacksPrimary {
 		return false
 	}
 	for _, other := range all {
-		o := other.Outcome
-		if p := other.Patroni; p != nil && p.Leader != "" && now.Sub(other.At) < timing.StaleReport && o != nil && (o.Failure == nil || o.Failure.Ended >= timing.WritesSettled) {
+		confirmsLeader := other.Patroni != nil && other.Patroni.Leader != ""
+		writes := other.Outcome != nil && other.Outcome.settled()
+		if confirmsLeader && writes && !other.Stale(now) {
 			return true
 		}
 	}

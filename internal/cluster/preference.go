@@ -46,6 +46,11 @@ func (c *CatchUp) ReachedBy(timeline uint32, end LSN) bool {
 	return timeline >= c.Timeline && end >= c.End
 }
 
+// backendsExist reports whether s has both servers of the catch-up.
+func (c *CatchUp) backendsExist(s *State) bool {
+	return s.Backend(c.Backend) != nil && s.Backend(c.Source) != nil
+}
+
 // setCatchUp starts the catch-up in c, or ends the current one if c has none.
 func (e *edit) setCatchUp(c Command) error {
 	switch {
@@ -53,7 +58,7 @@ func (e *edit) setCatchUp(c Command) error {
 		return errMissingExpect
 	case e.Operation == nil || e.Operation.Phase != PhaseDetach:
 		return errors.New("no failover is choosing a standby")
-	case c.CatchUp != nil && (e.Backend(c.CatchUp.Backend) == nil || e.Backend(c.CatchUp.Source) == nil):
+	case c.CatchUp != nil && !c.CatchUp.backendsExist(&e.State):
 		return errors.New("the command names an unknown backend")
 	case c.CatchUp == nil && e.Operation.CatchUp == nil:
 		return nil

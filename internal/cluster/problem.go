@@ -316,7 +316,9 @@ func (p Problem) Same(q Problem) bool { return p.Key() == q.Key() }
 func (s *State) Problem(backend string) *Problem {
 	var worst *Problem
 	for i := range s.Problems {
-		if p := &s.Problems[i]; p.Backend == backend && (worst == nil || p.Kind < worst.Kind) {
+		p := &s.Problems[i]
+		moreSevere := worst == nil || p.Kind < worst.Kind
+		if p.Backend == backend && moreSevere {
 			worst = p
 		}
 	}

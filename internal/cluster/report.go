@@ -167,7 +167,10 @@ func (all Reports) LastReady(b *Backend) (last Observation, ok bool) {
 	for _, r := range all {
 		for i := range r.Probes {
 			p := &r.Probes[i]
-			if at := r.At.Add(-p.Age); p.Backend == b.Name && p.Address == b.Address && p.Ready && (!ok || at.After(last.At)) {
+			at := r.At.Add(-p.Age)
+			ranQuery := p.Backend == b.Name && p.Address == b.Address && p.Ready
+			newest := !ok || at.After(last.At)
+			if ranQuery && newest {
 				last, ok = p.Observation(at), true
 			}
 		}
@@ -213,6 +216,9 @@ type Link struct {
 	// timing.OutageAfter. It keeps the leader from assigning the virtual IP to this member again immediately.
 	Failed bool `json:"failed,omitempty"`
 }
+
+// Online reports whether the interface has a carrier and reaches its gateway.
+func (l *Link) Online() bool { return l.Carrier && l.Gateway }
 
 // Reads describes how well the standby on a member's host can serve read-only sessions.
 type Reads struct {

@@ -46,9 +46,21 @@ func (s *State) Restarting(name string) bool {
 	return s.Restart != nil && name != "" && s.Restart.Standby == name
 }
 
+// RestartingStandby reports whether any standby is out of service for pgproxy restart.
+func (s *State) RestartingStandby() bool { return s.Restart != nil && s.Restart.Standby != "" }
+
 // InPlace reports whether the operation restarts the primary instead of replacing it. That is a switchover
 // whose target is the primary itself, and it always continues from PhaseStop to PhaseRestart.
 func (o *Operation) InPlace() bool { return o.Kind == Switchover && o.Target == o.Old }
+
+// mayRestartInPlace reports whether a run of restarts is under way that may restart the primary without a switchover. On a
+// DRBD disk, only the run after a minor update may.
+func (s *State) mayRestartInPlace(primary string) bool {
+	if s.Restart == nil {
+		return false
+	}
+	return !s.OnDisk(primary) || s.Restart.AfterUpdate()
+}
 
 // planRestart begins a run of pgproxy restart, which supersedes any earlier run, or ends the run.
 func (e *edit) planRestart(c Command) error {
@@ -68,8 +80,14 @@ func (e *edit) planRestart(c Command) error {
 // restartableStandby reports whether b may be restarted as a standby. A standby that cannot stream after an update does
 // not become up without that restart.
 func (s *State) restartableStandby(b *Backend) bool {
-	disconnected := s.Format >= Release130 && !b.Rebuild && (b.Status == StatusWaiting || b.Status == StatusDown)
-	return b.Agent != "" && b.Role == RoleStandby && (b.Status == StatusUp || disconnected)
+	switch {
+	case b.Agent == "" || b.Role != RoleStandby:
+		return false
+	case b.Status == StatusUp:
+		return true
+	}
+	disconnected := b.Status == StatusWaiting || b.Status == StatusDown
+	return disconnected && !b.Rebuild && s.Format >= Release130
 }
 
 // restartStandby takes a standby out of service, so that its agent restarts it. With c.Off it records the

@@ -31,11 +31,14 @@ var notInRestore = []Kind{
 // checkRestore returns an error if a restore, or the lack of one, rules out c.
 func (s *State) checkRestore(c Command) error {
 	continues := c.Kind == KindDiscardRestore || c.Kind == KindAcceptRestore || c.Kind == KindCancelRestore
-	switch own := s.Restoring(c.Backend); {
+	forbidden := slices.Contains(notInRestore, c.Kind) || c.Kind == KindBeginRestore
+	detachesRestored := c.Kind == KindDetach && s.Restoring(c.Backend)
+	onOtherHost := continues && !s.Restoring(c.Backend)
+	switch {
 	case s.Restore == nil && continues:
 		return errors.New("no restore is under way")
 	case s.Restore == nil:
-	case slices.Contains(notInRestore, c.Kind), c.Kind == KindBeginRestore, c.Kind == KindDetach && own, continues && !own:
+	case forbidden || detachesRestored || onOtherHost:
 		return fmt.Errorf("a restore is under way on %s; accept or cancel it there", s.Restore.Backend)
 	}
 	return nil
@@ -44,12 +47,13 @@ func (s *State) checkRestore(c Command) error {
 // beginRestore takes all servers out of use. It gives up a failover that has found no candidate, and all rebuilds.
 func (e *edit) beginRestore(b *Backend, c Command) error {
 	const byHand = `; see "Recovery by hand" in backups.md`
+	seeksCandidate := e.Operation.Is(Failover) && e.Operation.InPhase(PhaseDetach)
 	switch o, primary := e.Operation, e.UpPrimary(); {
 	case e.Disk != nil, slices.ContainsFunc(e.Backends, func(b Backend) bool { return b.Agent == "" }):
 		return errors.New("the cluster has a DRBD disk or a server without an agent" + byHand)
 	case e.LastPrimary() == "":
 		return errors.New("the cluster has no record of a primary" + byHand)
-	case o != nil && (o.Kind != Failover || o.Phase != PhaseDetach):
+	case o != nil && !seeksCandidate:
 		return fmt.Errorf("%s is under way", o.Kind.Indefinite())
 	case primary != nil && primary != b:
 		return fmt.Errorf("the primary is %s: run the command on its host", primary.Name)
@@ -57,7 +61,7 @@ func (e *edit) beginRestore(b *Backend, c Command) error {
 		return fmt.Errorf("%s is detached: attach it, or run the command on another host", b.Name)
 	case b.Rebuild || b.Recovery != nil:
 		return fmt.Errorf("%s has not been rebuilt yet%s", b.Name, byHand)
-	case e.Upgrade != nil && (e.Upgrade.Old != nil || e.Upgrade.SetAside != ""):
+	case e.Upgrade != nil && e.Upgrade.awaitsRebuild():
 		return errors.New("a server has not been rebuilt since the major upgrade" + byHand)
 	}
 	e.addEvent(Event{Kind: EventRestoreBegins, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})

@@ -36,14 +36,19 @@ type Run struct {
 // Comparable reports whether the WAL of a backend counts as evidence against the last primary.
 func (s *State) Comparable(backend string) bool {
 	b := s.Backend(backend)
-	return b != nil && s.Restore == nil && backend != s.LastPrimary() && !b.Rebuild && !s.OnDisk(backend) &&
-		b.Status != StatusDetached && b.Status != StatusQuarantined
+	if b == nil || s.Restore != nil {
+		return false
+	}
+	hasOwnWAL := backend != s.LastPrimary() && !s.OnDisk(backend)
+	distrusted := b.Rebuild || b.Status == StatusDetached || b.Status == StatusQuarantined
+	return hasOwnWAL && !distrusted
 }
 
 // describesRun reports whether o is a probe of the last primary on the cluster's timeline, with a known Run. An
 // operator can give up WAL on a DRBD disk without a change of the timeline, so such a primary does not count.
 func (s *State) describesRun(o Observation) bool {
-	return o.Run.Origin > 0 && o.Backend == s.LastPrimary() && o.SystemID == s.SystemID && o.Timeline == s.Timeline && !s.OnDisk(o.Backend)
+	isLastPrimary := o.Backend == s.LastPrimary() && s.OnTimeline(o.SystemID, o.Timeline)
+	return isLastPrimary && o.Run.Origin > 0 && !s.OnDisk(o.Backend)
 }
 
 // AheadAtStart returns a standby that had more WAL than the probed primary when that started, or "". It detects the

@@ -42,7 +42,13 @@ func (s *Shared) Current() (revision uint64, values map[string]string) {
 // Replaces reports whether a member's copy s takes the place of recorded, the value in the cluster state. That is
 // so only after a reset of the state, until an operator makes the next change.
 func (s *Shared) Replaces(recorded *Shared) bool {
-	return s != nil && (recorded == nil || recorded.Restored && s.Revision > recorded.Revision)
+	switch {
+	case s == nil:
+		return false
+	case recorded == nil:
+		return true
+	}
+	return recorded.Restored && s.Revision > recorded.Revision
 }
 
 // Settings returns the PostgreSQL settings, by name. s may be nil.
@@ -189,7 +195,8 @@ func (r Rejection) Explain(s *State) string {
 		text = r.String()
 	}
 	slots := s.Logical.Names()
-	if len(slots) > 0 && r.Step == RejectedStart && slices.Contains(r.Settings, "wal_level") && !strings.EqualFold(values[PostgresPrefix+"wal_level"], "logical") {
+	lowersWALLevel := slices.Contains(r.Settings, "wal_level") && !strings.EqualFold(values[PostgresPrefix+"wal_level"], "logical")
+	if len(slots) > 0 && r.Step == RejectedStart && lowersWALLevel {
 		text += " (wal_level must be logical for the slots: " + shortList(slots) + ")"
 	}
 	return text

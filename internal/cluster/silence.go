@@ -89,7 +89,9 @@ func ProcessEnded(links []MemberLink, member string) (ended bool) {
 		if l.To == member && l.State == LinkUp && !l.Ended {
 			return false
 		}
-		ended = ended || l.To == member && l.Ended
+		if l.To == member && l.Ended {
+			ended = true
+		}
 	}
 	return ended
 }

@@ -165,7 +165,8 @@ func (s *State) Address(address string) *Address {
 // that timeline at or after end.
 func (s *State) Ancestor(timeline uint32, end LSN) bool {
 	left, ok := LeftAt(s.History, timeline)
-	return timeline == s.Timeline || ok && end <= left
+	beforeFork := ok && end <= left
+	return timeline == s.Timeline || beforeFork
 }
 
 // LeftAt returns the WAL position at which history branches off from the given timeline. It returns false if
@@ -303,7 +304,7 @@ func (s *State) check() error {
 		if (b.Role == RolePrimary) != (b.Name == s.Primary) {
 			return fmt.Errorf("backend %s has role %s, but the primary is %q", b.Name, b.Role, s.Primary)
 		}
-		if b.Role == RolePrimary && (b.Rebuild || b.Status == StatusDetached || b.Status == StatusRecovering) {
+		if b.Role == RolePrimary && !b.Eligible() {
 			return fmt.Errorf("invalid cluster state: the primary %s must not be detached, recovering or marked for a rebuild (status: %s, marked: %t)", b.Name, b.Status, b.Rebuild)
 		}
 		if (b.Status == StatusRecovering) != (b.Recovery != nil) {
@@ -313,10 +314,12 @@ func (s *State) check() error {
 	if s.Primary != "" && !names[s.Primary] {
 		return fmt.Errorf("primary %s is not a backend", s.Primary)
 	}
-	if s.Former != "" && (s.Primary != "" || !names[s.Former]) {
+	formerValid := s.Primary == "" && names[s.Former]
+	if s.Former != "" && !formerValid {
 		return fmt.Errorf("invalid cluster state: the former primary %s must be a backend, and may be recorded only while there is no primary (primary: %q)", s.Former, s.Primary)
 	}
-	if s.Primary != "" && (s.Timeline == 0 || s.SystemID == 0) {
+	lineageKnown := s.Timeline != 0 && s.SystemID != 0
+	if s.Primary != "" && !lineageKnown {
 		return fmt.Errorf("primary %s has timeline %d and system identifier %d, but neither may be 0", s.Primary, s.Timeline, s.SystemID)
 	}
 	if err := s.checkOperation(); err != nil {
@@ -352,7 +355,7 @@ func (s *State) checkOperation() error {
 		return fmt.Errorf("operation ID %d is invalid for a state of epoch %d", o.ID, s.Epoch)
 	case o.Kind == OperationUnknown || o.Phase == PhaseUnknown:
 		return fmt.Errorf("invalid cluster state: the kind or the phase of operation %d is unknown (kind: %s, phase: %s)", o.ID, o.Kind, o.Phase)
-	case o.Kind == MajorUpgrade && s.Upgrading() == nil, o.Phase == PhaseConvert && o.Kind != MajorUpgrade:
+	case !s.matchesUpgrade(o):
 		return fmt.Errorf("invalid cluster state: operation %d does not match the record of the upgrade (kind: %s, phase: %s)", o.ID, o.Kind, o.Phase)
 	case s.Backend(o.Old) == nil:
 		return fmt.Errorf("operation %d: old primary %q is not a backend", o.ID, o.Old)

@@ -104,9 +104,10 @@ func (n *SyncNames) list(tokens []syncToken, end syncKind) error {
 		n.Names = append(n.Names, tokens[0].text)
 		next := tokens[1].kind
 		tokens = tokens[2:]
+		atEnd := next == syncEnd || tokens[0].kind == syncEnd
 		switch {
 		case next == ',':
-		case next == end && (end == syncEnd || tokens[0].kind == syncEnd):
+		case next == end && atEnd:
 			return nil
 		default:
 			return errors.New("unexpected text after the names, or a missing parenthesis")
@@ -149,12 +150,12 @@ func scanSyncNames(s string) ([]syncToken, error) {
 			}
 			tokens = append(tokens, syncToken{syncName, name})
 			i += n
-		case c >= '0' && c <= '9':
-			n := prefixLen(s[i:], func(c byte) bool { return c >= '0' && c <= '9' })
+		case isDigit(c):
+			n := prefixLen(s[i:], isDigit)
 			tokens = append(tokens, syncToken{syncNumber, s[i : i+n]})
 			i += n
 		case isIdentStart(c):
-			n := prefixLen(s[i:], func(c byte) bool { return isIdentStart(c) || c >= '0' && c <= '9' || c == '$' })
+			n := prefixLen(s[i:], func(c byte) bool { return isIdentStart(c) || isDigit(c) || c == '$' })
 			tokens = append(tokens, syncWord(s[i:i+n]))
 			i += n
 		default:
@@ -191,8 +192,11 @@ func cutQuoted(s string) (name string, n int, ok bool) {
 }
 
 func isIdentStart(c byte) bool {
-	return c == '_' || c|0x20 >= 'a' && c|0x20 <= 'z' || c >= 0x80
+	letter := c|0x20 >= 'a' && c|0x20 <= 'z'
+	return letter || c == '_' || c >= 0x80
 }
+
+func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
 func prefixLen(s string, is func(byte) bool) int {
 	n := 0

@@ -78,6 +78,7 @@ func (w SyncWatch) Next(names SyncNames, end LSN, standbys []SyncStandby) SyncWa
 			have++
 		}
 	}
-	next.view.Complete = w.view.Complete || have > 0 && have >= next.view.Num
+	enoughCaughtUp := have > 0 && have >= next.view.Num
+	next.view.Complete = w.view.Complete || enoughCaughtUp
 	return next
 }

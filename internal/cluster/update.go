@@ -46,8 +46,13 @@ func (e *edit) restartAfterUpdate(c Command) error {
 func (all Reports) Outdated(s *State) (servers []*Local) {
 	for i := range s.Backends {
 		b := &s.Backends[i]
-		if l := all.agent(b); l != nil && l.Update != nil &&
-			(l.Server == ServerPrimary && b.Name == s.Primary || l.Server == ServerStandby && s.restartableStandby(b) && !l.Replaying) {
+		l := all.agent(b)
+		if l == nil || l.Update == nil {
+			continue
+		}
+		isPrimary := l.Server == ServerPrimary && b.Name == s.Primary
+		isRestartableStandby := l.Server == ServerStandby && s.restartableStandby(b) && !l.Replaying
+		if isPrimary || isRestartableStandby {
 			servers = append(servers, l)
 		}
 	}
@@ -60,7 +65,7 @@ func (all Reports) Outdated(s *State) (servers []*Local) {
 // therefore come first, and the primary waits for all outdated standbys.
 func (all Reports) PlanUpdate(s *State, now time.Time) (plan UpdatePlan) {
 	servers := all.Outdated(s)
-	if len(servers) == 0 || s.Operation != nil || s.Restart != nil && s.Restart.Standby != "" {
+	if len(servers) == 0 || s.Operation != nil || s.RestartingStandby() {
 		return plan
 	}
 	if r := s.Restart; r.AfterUpdate() && !all.UpdateTookEffect(s) && !all.updateInterrupted(s) {
@@ -101,7 +106,11 @@ func (all Reports) UpdateTookEffect(s *State) bool {
 		return true
 	}
 	l := all.agent(b)
-	return l != nil && l.Update == nil && (l.Server == ServerPrimary || l.Server == ServerStandby) && (b.Status == StatusUp || l.Delayed)
+	runsNewProgram := l.ServerIs(ServerPrimary, ServerStandby) && l.Update == nil
+	if !runsNewProgram {
+		return false
+	}
+	return b.Status == StatusUp || l.Delayed
 }
 
 // updateInterrupted reports whether the loss of the primary has kept the server in Restart.Updated from being stopped, so
@@ -109,8 +118,10 @@ func (all Reports) UpdateTookEffect(s *State) bool {
 func (all Reports) updateInterrupted(s *State) bool {
 	r := s.Restart
 	l := all.agent(s.Backend(r.Updated))
-	return r.Request != 0 && l != nil && l.Update != nil && slices.ContainsFunc(s.Events, func(e Event) bool {
-		return e.Epoch > r.ID && e.Backend == s.Primary && (e.Kind == EventPrimary || e.Kind == EventNodeUp)
+	stillOutdated := l != nil && l.Update != nil
+	return r.Request != 0 && stillOutdated && slices.ContainsFunc(s.Events, func(e Event) bool {
+		cameUp := e.Kind == EventPrimary || e.Kind == EventNodeUp
+		return e.Epoch > r.ID && e.Backend == s.Primary && cameUp
 	})
 }
 

@@ -44,6 +44,9 @@ type Upgrade struct {
 	LinkMarked bool   `json:"link_marked,omitempty"`
 }
 
+// awaitsRebuild reports whether the first standby, or a primary that was set aside, has yet to be rebuilt.
+func (u *Upgrade) awaitsRebuild() bool { return u.Old != nil || u.SetAside != "" }
+
 // Conversion is an agent's report that PhaseConvert has ended on its host.
 type Conversion struct {
 	// SystemID and Timeline describe the converted data. They are 0 after a failure.
@@ -85,6 +88,14 @@ func (s *State) Upgrading() *Upgrade {
 	return nil
 }
 
+// matchesUpgrade reports whether o has the record of an upgrade if it is one, and otherwise converts no data.
+func (s *State) matchesUpgrade(o *Operation) bool {
+	if o.Kind == MajorUpgrade {
+		return s.Upgrading() != nil
+	}
+	return o.Phase != PhaseConvert
+}
+
 // Links reports whether the last upgrade is committed, and the named standby is still to keep its table files.
 func (s *State) Links(backend string) bool {
 	return s.Upgrade != nil && s.Upgrade.Committed && s.Upgrade.Link == backend
@@ -93,15 +104,18 @@ func (s *State) Links(backend string) bool {
 // OnlyUpgraded reports whether b, whose agent has reported l, runs with the new version's data before any standby has
 // caught up with the upgraded primary. It has every commit from before the upgrade, so an operator may promote it (S14).
 func (s *State) OnlyUpgraded(b *Backend, l *Local) bool {
-	return s.OldVersion() != nil && b.Rebuild && b.Status != StatusDetached &&
-		l != nil && l.Server == ServerStandby && l.SystemID == s.SystemID && !l.Marker
+	return s.awaitsNewVersion(b) && s.OwnStandby(l) && !l.Marker
 }
+
+// awaitsNewVersion reports whether b is to be rebuilt after an upgrade with which no standby has caught up yet.
+func (s *State) awaitsNewVersion(b *Backend) bool { return s.OldVersion() != nil && b.AwaitsRebuild() }
 
 // convertsSettings reports whether an upgrade has based its settings on the current shared configuration, and may
 // still be committed.
 func (s *State) convertsSettings() bool {
 	u := s.Upgrading()
-	return s.Format >= Release120 && u != nil && !u.Committed && u.Failed == ""
+	undecided := u != nil && !u.Committed && u.Failed == ""
+	return s.Format >= Release120 && undecided
 }
 
 // checkUpgrade returns an error if c cannot begin an upgrade of the primary old.

@@ -87,7 +87,10 @@ func (w wording) parseProblem(text string) (kind ProblemKind, detail string, ok 
 // the end of s. The detail is never empty.
 func cutDetail(s, after string) (detail, rest string, ok bool) {
 	for i := 1; i <= len(s); i++ {
-		if rest, ok = strings.CutPrefix(s[i:], after); ok && (rest == "" || strings.HasPrefix(rest, ": ")) {
+		if rest, ok = strings.CutPrefix(s[i:], after); !ok {
+			continue
+		}
+		if rest == "" || strings.HasPrefix(rest, ": ") {
 			return s[:i], rest, true
 		}
 	}

@@ -47,13 +47,19 @@ func (l *Local) ReplayJustSlowed() bool {
 	return l.ReplayTime >= LongReplay && l.SlowReplayFor < 5*time.Second
 }
 
+func (l *Local) hasWork() bool { return l != nil && l.Work.Kind != "" }
+
 // DescribeWork returns the progress of the server's own work, such as "shutdown, 120 MB so far". It returns "" if there is
 // none, if Task describes it, or if l is nil.
 func (l *Local) DescribeWork() string {
-	switch {
-	case l == nil || l.Work.Kind == "" || l.Work.Kind == WorkRewind || l.Work.Kind == WorkCopy:
+	if !l.hasWork() {
 		return ""
-	case l.ReplayTime >= time.Second && (l.Work.Kind == WorkReplay || l.Work.Kind == WorkPromotion):
+	}
+	replays := l.Work.Kind == WorkReplay || l.Work.Kind == WorkPromotion
+	switch {
+	case l.Work.Kind == WorkRewind || l.Work.Kind == WorkCopy:
+		return ""
+	case replays && l.ReplayTime >= time.Second:
 		return fmt.Sprintf("%s, about %v left", l.Work.Kind, l.ReplayTime.Round(time.Second))
 	case l.Work.Fraction > 0:
 		return fmt.Sprintf("%s, %.0f%%", l.Work.Kind, 100*l.Work.Fraction)
@@ -66,10 +72,16 @@ func (l *Local) DescribeWork() string {
 func (all Reports) Advancing(s *State, now time.Time) bool {
 	for _, b := range s.Backends {
 		o := s.Operation
-		if b.Status == StatusDetached || all[b.Agent].Stale(now) || o != nil && b.Name != o.Old && b.Name != o.Target && b.Name != o.Candidate {
+		bystander := o != nil && b.Name != o.Old && !o.hasSuccessor(b.Name)
+		if b.Status == StatusDetached || all[b.Agent].Stale(now) || bystander {
 			continue
 		}
-		if l := all.agent(&b); l != nil && l.Work.Kind != "" && l.Work.Kind != WorkCopy && !l.Work.Stalled() && (l.Work.Kind != WorkReplay || l.Streamed == 0) {
+		l := all.agent(&b)
+		if !l.hasWork() || l.Work.Stalled() {
+			continue
+		}
+		mayNeverEnd := l.Work.Kind == WorkReplay && l.Streamed != 0
+		if l.Work.Kind != WorkCopy && !mayNeverEnd {
 			return true
 		}
 	}
