@@ -22,16 +22,19 @@ func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, 
 		var end cluster.LSN
 		r, reported := reports[b.Agent]
 		l, o := r.Local, probes[b.Name]
+		inspected := l != nil && l.Server != cluster.ServerUnknown
 		switch {
-		case l != nil && l.Backend == b.Name && l.WAL != nil:
-			if w := l.WAL; !l.Marker && w.SystemID == s.SystemID && w.Timeline == s.Timeline && !s.Differs(w.History) && !primary.Differs(w.History) {
+		case l.Describes(b) && l.WAL != nil:
+			w := l.WAL
+			sameHistory := !s.Differs(w.History) && !primary.Differs(w.History)
+			if !l.Marker && s.OnTimeline(w.SystemID, w.Timeline) && sameHistory {
 				end = max(w.Low, 1)
 			}
 		case o.Ready:
-			if b.Status == cluster.StatusUp && o.Role == cluster.RoleStandby && o.SystemID == s.SystemID && o.Timeline == s.Timeline {
+			if b.Status == cluster.StatusUp && o.Role == cluster.RoleStandby && s.OnTimeline(o.SystemID, o.Timeline) {
 				end = o.ReplayLSN
 			}
-		case b.Status != cluster.StatusDown, reported && (l == nil || l.Server == cluster.ServerUnknown):
+		case b.Status != cluster.StatusDown, reported && !inspected:
 			c.Pending = true
 		}
 		if max(end, s.Marks.Flushed[b.Name]) > own.High {
@@ -49,7 +52,8 @@ func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, 
 // would overwrite their copy of that WAL with its new records.
 func nextRestored(v View) Step {
 	const why = "the server has lost WAL that a standby received from it, for example with a restored disk"
-	if s := v.Server.State; s == cluster.ServerPrimary || s == cluster.ServerStarting && !v.Server.StandbySignal {
+	startingAsPrimary := v.Server.State == cluster.ServerStarting && !v.Server.StandbySignal
+	if v.Server.State == cluster.ServerPrimary || startingAsPrimary {
 		return Step{Action: ActionKill, Why: why}
 	}
 	return refuse("%s, so it is not started as the primary; see docs/troubleshooting.md", why)

@@ -23,5 +23,6 @@ func nextWithoutDisk(v View) Step {
 // awaitsMove reports whether a server that crashes repeatedly is left stopped, so that the leader can move it
 // to the other DRBD host.
 func (v View) awaitsMove() bool {
-	return v.CrashedAgain && v.State.Primary == v.Backend && v.State.MovesAfterCrashes(v.Now) && v.Now.Sub(v.DownSince) < v.RestartWait
+	moves := v.CrashedAgain && v.State.Primary == v.Backend && v.State.MovesAfterCrashes(v.Now)
+	return moves && v.Now.Sub(v.DownSince) < v.RestartWait
 }

@@ -42,6 +42,11 @@ type confirmation struct {
 	at    time.Time
 }
 
+// keepsUp reports whether a standby that now confirms flush has made progress since c, or had all WAL of the primary.
+func (c confirmation) keepsUp(flush, primary cluster.LSN) bool {
+	return flush != c.flush || c.flush >= primary
+}
+
 // Next returns the next step toward making consumers wait for Logical.Standbys. That choice is in effect when:
 //  1. The server has shown the setting at two observations, so that its WAL senders have reloaded it too.
 //  2. Each of the standbys has flushed the WAL of the second observation. It then also has what consumers have
@@ -83,7 +88,7 @@ func (w *LogicalWatch) observe(v LogicalView, r *cluster.LogicalReport) {
 		if !known {
 			c.at = v.Now
 		}
-		if sender >= 0 && (v.Senders[sender].Flush != c.flush || c.flush >= v.Flushed) {
+		if sender >= 0 && c.keepsUp(v.Senders[sender].Flush, v.Flushed) {
 			c = confirmation{v.Senders[sender].Flush, v.Now}
 		}
 		switch next[name] = c; {

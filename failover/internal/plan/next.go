@@ -95,6 +95,19 @@ type Files struct {
 	Upgrade UpgradeFiles
 }
 
+// hasLeftovers reports whether a rewind or a rebuild has left something for ActionCleanUp.
+func (f Files) hasLeftovers() bool { return f.Marker || f.Left || f.Replay.Pending() }
+
+// needCleanUp is like hasLeftovers, but includes the record of a fence.
+func (f Files) needCleanUp() bool { return f.hasLeftovers() || f.Fenced }
+
+// satisfy reports whether the data directory is the result of the rebuild request r. A restored backup does not count
+// once r has fallen back to pg_basebackup.
+func (f Files) satisfy(r *cluster.Recovery) bool {
+	restoreGivenUp := r.FromPrimary && f.Replay.Pending()
+	return f.Rebuilt == r.ID && !restoreGivenUp
+}
+
 // Attempt records the failed attempts at a step.
 type Attempt struct {
 	// For identifies the step and the cluster state that it was meant for. See View.purpose.
@@ -104,6 +117,9 @@ type Attempt struct {
 	Final bool // true if retrying the same step is pointless
 	Again time.Time
 }
+
+// barsRetry reports whether the same step must not run again at the given time.
+func (t Attempt) barsRetry(now time.Time) bool { return t.Final || now.Before(t.Again) }
 
 // View is the complete input of Next.
 type View struct {
@@ -174,7 +190,8 @@ func (v View) neededAsLastServer() bool {
 			return false
 		}
 	}
-	return v.State.Paused == nil && v.State.Operation == nil && !v.DownSince.IsZero() && v.Now.Sub(v.DownSince) >= v.RestartWait
+	waitedEnough := !v.DownSince.IsZero() && v.Now.Sub(v.DownSince) >= v.RestartWait
+	return v.State.Paused == nil && v.State.Operation == nil && waitedEnough
 }
 
 // staysStopped reports whether the agent leaves the server down because an operator shut it down.
@@ -195,7 +212,7 @@ func Next(v View) Step {
 	if s.Action == ActionNone || !ok || t.For != s.For {
 		return s
 	}
-	if t.Final || v.Now.Before(t.Again) {
+	if t.barsRetry(v.Now) {
 		return Step{Why: "waiting before the next attempt", Trouble: fmt.Sprintf("%s: %s", s.Action, t.Err)}
 	}
 	return s
@@ -234,7 +251,7 @@ func next(v View) Step {
 		return wait("%s is not a backend of the cluster", v.Backend)
 	case v.Disk.Shared && !v.Disk.Usable:
 		return nextWithoutDisk(v)
-	case v.Stopped == StoppedFilled && (b == nil || b.Recovery == nil):
+	case v.Stopped == StoppedFilled && !b.Rebuilding():
 		return refuse("the data directory was filled outside pgproxy: start the server when the files are complete, or rebuild it with pgproxy recover %s", v.Backend)
 	case v.isOtherCluster() && v.Server.Unused && v.State.LastPrimary() == v.Backend:
 		return refuse("the primary's data was replaced by an unused cluster: keep the server stopped until a standby is promoted, and then run pgproxy recover %s", v.Backend)
@@ -248,15 +265,15 @@ func next(v View) Step {
 		return Step{Action: ActionFence, Why: fmt.Sprintf("this member has had no majority for %v", v.fenceAfter())}
 	case v.startsLinked(b):
 		return Step{Action: ActionStartStandby, Why: "the linked data may be the only copy while the primary is down"}
-	case b.Recovery != nil && (v.Files.Rebuilt != b.Recovery.ID || b.Recovery.FromPrimary && v.Files.Replay.Pending()) && v.State.Operation == nil:
+	case b.Recovery != nil && !v.Files.satisfy(b.Recovery) && v.State.Operation == nil:
 		return nextRecovery(v, b)
-	case !v.Managed && v.settled() && (v.Files.Marker || v.Files.Left || v.Files.Replay.Pending()):
+	case !v.Managed && v.settled() && v.Files.hasLeftovers():
 		return Step{Action: ActionCleanUp, Why: "the rebuilt server is streaming"}
 	case !v.Managed:
 		return wait("failover.mode is not managed")
 	case v.State.Operation != nil:
 		return nextInOperation(v, b)
-	case v.State.Primary == v.Backend, v.State.Primary == "" && v.State.Former == v.Backend:
+	case v.State.LastPrimary() == v.Backend:
 		return nextAsPrimary(v, b)
 	case v.State.Primary != "":
 		return nextAsStandby(v, b)
@@ -268,14 +285,15 @@ func next(v View) Step {
 // returns false during a rewind or an in-place rebuild, when the identifier is not meaningful, and for data
 // that a rebuild may replace.
 func (v View) isOtherCluster() bool {
-	if b := v.State.Backend(v.Backend); v.Server.Unused && b != nil && b.Recovery != nil {
+	if v.Server.Unused && v.State.Backend(v.Backend).Rebuilding() {
 		return false
 	}
 	if b := v.State.Backend(v.Backend); v.Server.SystemID == v.State.Replaced && b != nil && b.Rebuild {
 		// The data belongs to this cluster but predates a major upgrade, so the server may be rebuilt.
 		return false
 	}
-	return v.State.SystemID != 0 && v.Server.SystemID != 0 && v.Server.SystemID != v.State.SystemID && !v.Files.Marker
+	bothKnown := v.State.SystemID != 0 && v.Server.SystemID != 0 && !v.Files.Marker
+	return bothKnown && v.Server.SystemID != v.State.SystemID
 }
 
 // SetNow sets v.Now. If more than usual has passed since the last call, this process was suspended and had no
@@ -305,7 +323,11 @@ func (v View) controlUnreadable() bool { return v.Server.ControlUnreadable() && 
 func (v View) FenceDue() bool {
 	// A server on a DRBD disk (Disk.Shared) is never fenced, because DRBD itself blocks writes that a
 	// majority has not approved.
-	return !v.Disk.Shared && v.Server.State == cluster.ServerPrimary && v.IsPrimary() && v.Now.Sub(v.QuorumUntil) >= v.fenceAfter()
+	if v.Disk.Shared {
+		return false
+	}
+	majorityLost := v.Now.Sub(v.QuorumUntil) >= v.fenceAfter()
+	return v.Server.State == cluster.ServerPrimary && v.IsPrimary() && majorityLost
 }
 
 // fenceAfter returns how long a primary may run without a majority. It adds StartWait if pgproxy has not
@@ -323,17 +345,28 @@ func (v View) IsPrimary() bool {
 	if v.State.SystemID == 0 {
 		return v.Server.Timeline == v.PrimaryOf
 	}
-	o := v.State.Operation
-	promoted := o != nil && o.Phase == cluster.PhasePromote && o.Candidate == v.Backend && v.Server.Timeline > v.State.Timeline
-	return promoted || v.Server.Timeline == v.State.Timeline && v.State.Primary+v.State.Former == v.Backend
+	promoted := v.State.Operation.Promotes(v.Backend) && v.onNewerTimeline()
+	recorded := v.Server.Timeline == v.State.Timeline && v.State.Primary+v.State.Former == v.Backend
+	return promoted || recorded
 }
+
+// onNewerTimeline reports whether the server's timeline is newer than the recorded one.
+func (v View) onNewerTimeline() bool { return v.Server.Timeline > v.State.Timeline }
+
+// leftToOperator reports whether an operator must decide about the data of a primary, because it is on a newer timeline
+// and is not marked for a rebuild (S6).
+func (v View) leftToOperator(b *cluster.Backend) bool { return v.onNewerTimeline() && !b.Rebuild }
+
+// ranAsPrimary reports whether the stopped server itself last ran as a primary. A backup has the control file of its source.
+func (s Server) ranAsPrimary() bool { return s.WasPrimary && !s.Backup }
 
 // nextDetached returns the step for a backend that an operator has detached. The agent leaves the server
 // alone, even if the operator has promoted it. The one exception is a replaced primary that runs again, which
 // is stopped so that there are not two primaries.
 func nextDetached(v View, b *cluster.Backend) Step {
 	term := cluster.PrimaryTerm{Timeline: v.Server.Timeline, Backend: v.Backend}
-	if v.Managed && v.Server.State == cluster.ServerPrimary && v.Server.Timeline < v.State.Timeline && slices.Contains(v.State.PrimaryTerms, term) {
+	replaced := v.Server.Timeline < v.State.Timeline && slices.Contains(v.State.PrimaryTerms, term)
+	if v.Managed && v.Server.State == cluster.ServerPrimary && replaced {
 		return nextFalsePrimary(v, b)
 	}
 	return wait("detached by an operator")
@@ -342,14 +375,15 @@ func nextDetached(v View, b *cluster.Backend) Step {
 // nextRecovery returns the step for a backend whose rebuild has been requested. If the old server runs as a
 // standby, it keeps running until the base backup replaces it.
 func nextRecovery(v View, b *cluster.Backend) Step {
+	oldDataUsable := v.Server.State == cluster.ServerStandby && !b.Rebuild && v.canFollow()
 	switch {
 	case v.Server.State == cluster.ServerPrimary:
 		return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "the server needs a rebuild but is running as a primary"}
 	case v.State.Primary == "":
 		return wait("the rebuild is waiting for a primary")
-	case v.Server.State == cluster.ServerStandby && v.Managed && !b.Rebuild && v.Server.Follows != v.State.Primary && v.canFollow():
+	case v.Managed && oldDataUsable && v.Server.Follows != v.State.Primary:
 		follow := Step{Action: ActionFollow, Source: v.State.Primary, Why: "the old data may be needed until the base backup is complete"}
-		if t, tried := v.Tried[ActionFollow]; !tried || t.For != v.purpose(follow) || !t.Final && !v.Now.Before(t.Again) {
+		if t, tried := v.Tried[ActionFollow]; !tried || t.For != v.purpose(follow) || !t.barsRetry(v.Now) {
 			return follow
 		}
 	}
@@ -367,7 +401,7 @@ func nextAsPrimary(v View, b *cluster.Backend) Step {
 	}
 	switch v.Server.State {
 	case cluster.ServerPrimary:
-		if v.Files.Marker || v.Files.Left || v.Files.Fenced || v.Files.Replay.Pending() {
+		if v.Files.needCleanUp() {
 			return Step{Action: ActionCleanUp, Why: "the server is the primary"}
 		}
 		return wait("the server is the primary")
@@ -431,7 +465,8 @@ func nextStoppedPrimary(v View, b *cluster.Backend) Step {
 func (v View) replaceable() bool {
 	for i := range v.State.Backends {
 		b := &v.State.Backends[i]
-		if b.Name != v.Backend && b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby && !b.Rebuild && b.Preference.Promotable() {
+		promotable := b.InUseAsStandby() && !b.Rebuild && b.Preference.Promotable()
+		if b.Name != v.Backend && promotable {
 			return true
 		}
 	}
@@ -485,7 +520,7 @@ func nextAsStandby(v View, b *cluster.Backend) Step {
 // name it as the primary. The server is stopped, so that it can return as a standby (S6). If it is on a newer
 // timeline and not marked for a rebuild, an operator has to decide.
 func nextFalsePrimary(v View, b *cluster.Backend) Step {
-	if v.Server.Timeline > v.State.Timeline && !b.Rebuild {
+	if v.leftToOperator(b) {
 		return refuse("the server is a primary on timeline %d, which is newer than the cluster's timeline %d: an operator must decide which data to keep", v.Server.Timeline, v.State.Timeline)
 	}
 	return Step{Action: ActionStopHard, Source: v.State.Primary, Why: "the server is running as a primary, but the cluster's primary is " + nameOrNone(v.State.Primary)}
@@ -495,8 +530,8 @@ func nextFalsePrimary(v View, b *cluster.Backend) Step {
 // started it. It returns false for a server on a newer timeline, which is left to the operator unless it is
 // marked for a rebuild.
 func (v View) startsAsPrimary(b *cluster.Backend) bool {
-	s := v.Server
-	return s.WasPrimary && !s.StandbySignal && !s.Backup && !v.Files.Marker && (s.Timeline <= v.State.Timeline || b.Rebuild)
+	prevented := v.Server.StandbySignal || v.Files.Marker
+	return v.Server.ranAsPrimary() && !prevented && !v.leftToOperator(b)
 }
 
 func nameOrNone(name string) string {
@@ -511,7 +546,8 @@ func nameOrNone(name string) string {
 func nextStoppedStandby(v View, b *cluster.Backend) Step {
 	// A server that last ran as a primary on a newer timeline was promoted by hand. Any rewind or rebuild
 	// must have finished before that, even if its marker file still exists.
-	promoted := v.Server.WasPrimary && !v.Server.Backup && v.Server.Timeline > v.State.Timeline && !b.Rebuild
+	promoted := v.Server.ranAsPrimary() && v.leftToOperator(b)
+	beyondKnownFork := v.Server.Timeline < v.State.Timeline && len(v.history()) > 0 && !v.canFollow()
 	switch {
 	case v.Files.Marker && !v.Files.Rewound && !promoted:
 		return rebuildStep(v, "a rewind or an in-place rebuild was interrupted")
@@ -519,9 +555,9 @@ func nextStoppedStandby(v View, b *cluster.Backend) Step {
 		return wait("the server needs a rebuild")
 	case v.staysStopped():
 		return wait("an operator has shut the server down")
-	case v.Server.Timeline > v.State.Timeline && b.Recovery == nil:
+	case v.onNewerTimeline() && b.Recovery == nil:
 		return refuse("the server's data is on timeline %d, which is newer than the cluster's timeline %d: an operator must decide which data to keep", v.Server.Timeline, v.State.Timeline)
-	case v.Server.Backup && v.Server.Timeline < v.State.Timeline && len(v.history()) > 0 && !v.canFollow():
+	case v.Server.Backup && beyondKnownFork:
 		return rebuildStep(v, "the source server failed before this server was started: "+v.describeDivergence())
 	case v.Server.Backup:
 		return Step{Action: ActionStartStandby, Source: v.State.Primary, Why: "the data directory is a new base backup or was just rewound"}
@@ -545,7 +581,7 @@ func nextRunningStandby(v View, b *cluster.Backend) Step {
 	switch {
 	case b.Rebuild && b.Recovery == nil:
 		return wait("the server needs a rebuild")
-	case s.Timeline > v.State.Timeline:
+	case v.onNewerTimeline():
 		return refuse("the server is a standby on timeline %d, which is newer than the cluster's timeline %d: an operator must decide which data to keep", s.Timeline, v.State.Timeline)
 	case v.divergedTimeline():
 		return rebuildStep(v, fmt.Sprintf("the server's timeline %d differs from the cluster's timeline of the same number, which pg_rewind cannot detect", s.Timeline))
@@ -559,7 +595,7 @@ func nextRunningStandby(v View, b *cluster.Backend) Step {
 		return Step{Action: ActionRestartStandby, Source: v.State.Primary, Why: "WAL replay is paused: " + s.Insufficient}
 	case s.Follows != v.State.Primary:
 		return Step{Action: ActionFollow, Source: v.State.Primary, Why: v.State.Primary + " is the primary"}
-	case v.settled() && (v.Files.Marker || v.Files.Left || v.Files.Fenced || v.Files.Replay.Pending()):
+	case v.settled() && v.Files.needCleanUp():
 		return Step{Action: ActionCleanUp, Why: "the server is streaming"}
 	case s.Streaming:
 		return wait("the server is streaming from %s", v.State.Primary)
@@ -579,7 +615,11 @@ func (v View) divergedTimeline() bool {
 	if s.WasPrimary && v.State.WasSplitBrain(s.Timeline, v.Backend) {
 		return true
 	}
-	return s.Timeline == v.State.Timeline && (s.State == cluster.ServerStopped && s.WasPrimary || v.State.Differs(s.History))
+	if s.Timeline != v.State.Timeline {
+		return false
+	}
+	wasSecondPrimary := s.State == cluster.ServerStopped && s.WasPrimary
+	return wasSecondPrimary || v.State.Differs(s.History)
 }
 
 // endsBeforeFork reports whether a former primary lacks WAL that its successor has received from it, as on a restored
@@ -611,7 +651,8 @@ func (v View) mayEndInPartialRecord() bool {
 	s := &v.Server
 	aligned := s.End%page == 0
 	s.End = s.Replayed // v is a copy
-	return aligned && s.Replayed != 0 && !s.Delayed && v.canFollow()
+	replayShowsEnd := s.Replayed != 0 && !s.Delayed
+	return aligned && replayShowsEnd && v.canFollow()
 }
 
 // history returns the history of the cluster's current timeline, or nil if it is unknown.
@@ -637,9 +678,9 @@ func (v View) describeDivergence() string {
 // real fork (see cluster.LeftAt).
 func (v View) rewindMissesFork() bool {
 	source, own := v.history(), append(slices.Clone(v.Server.History), cluster.Fork{Timeline: v.Server.Timeline, End: math.MaxUint64})
+	sameStart := func(i int) bool { return i == 0 || source[i-1].End == own[i-1].End }
 	common := 0
-	for common < min(len(source), len(own)) && source[common].Timeline == own[common].Timeline &&
-		(common == 0 || source[common-1].End == own[common-1].End) {
+	for common < min(len(source), len(own)) && source[common].Timeline == own[common].Timeline && sameStart(common) {
 		common++
 	}
 	if common == 0 {

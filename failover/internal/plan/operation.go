@@ -141,7 +141,7 @@ func nextFailoverOldPrimary(v View, b *cluster.Backend) Step {
 // switchover. In a failover, the standby is disconnected from the old primary. That fixes its WAL position,
 // so that the leader can promote the most advanced standby (S5).
 func nextOtherStandby(v View, o *cluster.Operation) Step {
-	detaching := o.Kind == cluster.Failover && (o.Phase == cluster.PhaseDetach || o.Phase == cluster.PhasePromote)
+	pastBarrier := o.Phase == cluster.PhaseDetach || o.Phase == cluster.PhasePromote
 	switch v.Server.State {
 	case cluster.ServerStandby:
 		if c := o.CatchUp; c != nil && c.Backend == v.Backend && !c.ReachedBy(v.Server.Timeline, v.Server.End) {
@@ -150,11 +150,12 @@ func nextOtherStandby(v View, o *cluster.Operation) Step {
 			}
 			return Step{Action: ActionFollow, Source: c.Source, Why: c.Source + " has more WAL but is not going to be promoted"}
 		}
-		if detaching && (v.Server.Follows != "" || v.Server.Receiver || v.Server.Replays) {
+		if o.Kind == cluster.Failover && pastBarrier && v.Server.positionMayAdvance() {
 			return Step{Action: ActionDetach, Why: "the primary has failed"}
 		}
 	case cluster.ServerStopped:
-		if !v.Files.Marker && !v.staysStopped() && !v.Server.WasPrimary && v.Server.Timeline <= v.State.Timeline {
+		intactStandby := !v.Files.Marker && !v.Server.WasPrimary && !v.onNewerTimeline()
+		if intactStandby && !v.staysStopped() {
 			return Step{Action: ActionStartStandby, Why: "the server is a standby"}
 		}
 	case cluster.ServerPrimary:
@@ -233,11 +234,14 @@ func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 			l.Detached = s.detached()
 			return
 		}
-		l.Promoted = s.State == cluster.ServerPrimary && (s.Timeline > v.State.Timeline || v.Disk.Shared && v.Disk.Usable)
+		ownsDisk := v.Disk.Shared && v.Disk.Usable
+		tookOver := v.onNewerTimeline() || ownsDisk
+		l.Promoted = s.State == cluster.ServerPrimary && tookOver
 		if !l.Promoted {
 			l.Failed = v.finalFailure(o.ID, ActionPromote, ActionStartStandby, ActionStartPrimary)
 		}
-		if !l.Promoted && s.State == cluster.ServerPrimary && s.Timeline <= v.State.Timeline || v.Files.Marker {
+		falsePrimary := s.State == cluster.ServerPrimary && !tookOver
+		if falsePrimary || v.Files.Marker {
 			l.Failed = l.Trouble
 		}
 	case cluster.PhaseStop:
@@ -269,8 +273,11 @@ func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 
 // detached reports whether s is a standby whose WAL position can no longer advance.
 func (s Server) detached() bool {
-	return s.State == cluster.ServerStandby && s.Follows == "" && !s.Receiver && !s.ReceiverMayStart && !s.Replays
+	return s.State == cluster.ServerStandby && !s.positionMayAdvance() && !s.ReceiverMayStart
 }
+
+// positionMayAdvance reports whether a standby has a source, a WAL receiver, or WAL on disk whose end it has not found yet.
+func (s Server) positionMayAdvance() bool { return s.Follows != "" || s.Receiver || s.Replays }
 
 // PromoteTries is the number of failed attempts after which a promotion is reported as failed. The agent
 // keeps trying nevertheless.
@@ -281,7 +288,12 @@ const PromoteTries = 3
 func (v View) finalFailure(operation uint64, actions ...Action) string {
 	for _, a := range actions {
 		t, ok := v.Tried[a]
-		if final := t.Final || a == ActionPromote && t.Count >= PromoteTries; ok && final && t.Err != "" && t.For == v.purpose(Step{Action: a, Operation: operation}) {
+		failed := ok && t.Err != "" && t.For == v.purpose(Step{Action: a, Operation: operation})
+		if !failed {
+			continue
+		}
+		outOfTries := a == ActionPromote && t.Count >= PromoteTries
+		if t.Final || outOfTries {
 			return fmt.Sprintf("%s: %s", a, t.Err)
 		}
 	}

@@ -66,8 +66,7 @@ func (w *ReplayWatch) Observe(v *View, busy bool) {
 // linkAccepted reports whether an operator has accepted the loss for a linked standby that has not caught up, which
 // clears its mark for a rebuild. If the primary returns instead, the server is an ordinary standby that lags.
 func (v View) linkAccepted() bool {
-	b := v.State.Backend(v.Backend)
-	return v.Files.Replay.Linked && b != nil && !b.Rebuild && b.Recovery == nil
+	return v.Files.Replay.Linked && v.State.Backend(v.Backend).KeepsData()
 }
 
 // CommitsNeed reports whether commits wait while the given standby does not stream, because pgproxy cannot relax
@@ -81,7 +80,7 @@ func CommitsNeed(s *cluster.State, standby string) bool {
 		missing = g.Rule.Standbys
 	}
 	for _, b := range s.Backends {
-		if b.Name != standby && b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby && b.Preference.MayBeSynchronous() {
+		if b.Name != standby && b.InUseAsStandby() && b.Preference.MayBeSynchronous() {
 			missing--
 		}
 	}
@@ -91,8 +90,10 @@ func CommitsNeed(s *cluster.State, standby string) bool {
 // startsLinked reports whether a stopped, linked standby must start although it is marked for a rebuild. An operator can
 // promote it only while it runs (S14).
 func (v View) startsLinked(b *cluster.Backend) bool {
-	return v.Files.Replay.Linked && b.Rebuild && v.Server.State == cluster.ServerStopped && v.State.UpPrimary() == nil &&
-		v.State.Operation == nil && !v.Files.Marker && !v.Files.Moving && !v.staysStopped()
+	stoppedLinked := v.Files.Replay.Linked && b.Rebuild && v.Server.State == cluster.ServerStopped
+	primaryDown := v.State.UpPrimary() == nil && v.State.Operation == nil
+	mayStart := !v.Files.Marker && !v.Files.Moving && !v.staysStopped()
+	return stoppedLinked && primaryDown && mayStart
 }
 
 // replayTarget returns the position that ends the replay. A failover may have discarded the recorded one.
@@ -107,7 +108,10 @@ func (v View) replayTarget() cluster.LSN {
 // settled reports whether the server works well enough that the data from before its rebuild can be removed.
 func (v View) settled() bool {
 	s := v.Server
-	return s.Streaming && (!v.Files.Replay.Pending() || s.ReplayTimeline == v.State.Timeline && s.Replayed >= v.replayTarget())
+	if !v.Files.Replay.Pending() {
+		return s.Streaming
+	}
+	return s.Streaming && s.ReplayTimeline == v.State.Timeline && s.Replayed >= v.replayTarget()
 }
 
 // replayedBeyondFork reports whether a restored server has replayed archived WAL that a failover has discarded. It can
@@ -121,24 +125,31 @@ func (v View) replayedBeyondFork() bool {
 // A restored server is kept from clients and failovers only by that record, and the record makes a fallback to
 // pg_basebackup an event.
 func (v View) askLeader(s Step) Step {
-	if v.State == nil || v.State.Format < cluster.Release120 || (v.State.Primary == "" || v.State.Operation != nil) && s.Action != ActionRebuild {
+	if v.State == nil || v.State.Format < cluster.Release120 {
+		return s
+	}
+	steadyPrimary := v.State.Primary != "" && v.State.Operation == nil
+	if !steadyPrimary && s.Action != ActionRebuild {
 		return s
 	}
 	ask := func(why string) Step {
 		return Step{Why: "waiting for the leader to record a rebuild: " + why, Wants: why}
 	}
 	b, replay := v.State.Backend(v.Backend), v.Files.Replay
+	mustCatchUp := replay.Pending() && !v.linkAccepted()
+	cannotCatchUp := s.Action == ActionRebuild || v.Replay.stalled >= v.replayStallTimeout()
 	switch {
-	case b == nil || b.Status == cluster.StatusDetached || v.State.Primary == v.Backend || s.Action == ActionCleanUp || s.Action == ActionStopHard:
+	case b == nil || b.Status == cluster.StatusDetached || v.State.Primary == v.Backend: // The server is not to be rebuilt.
+	case s.Action == ActionCleanUp || s.Action == ActionStopHard: // These steps must not wait for the leader.
 	case b.Recovery == nil && s.Action == ActionRebuild && v.HasCommand:
 		return ask(s.Why)
-	case b.Recovery == nil && replay.Pending() && v.Managed && !v.linkAccepted():
+	case b.Recovery == nil && mustCatchUp && v.Managed:
 		return ask("the server was restored and has not caught up")
 	case b.Recovery == nil || b.Recovery.FromPrimary:
 	case v.Unusable.Recovery == b.Recovery.ID:
 		return ask(v.Unusable.Why)
 	case !replay.Pending() || v.Files.Rebuilt != b.Recovery.ID:
-	case replay.Linked && (s.Action == ActionRebuild || v.Replay.stalled >= v.replayStallTimeout()):
+	case replay.Linked && cannotCatchUp:
 		return ask(fmt.Sprintf("%s: the linked server does not replay beyond %v; see its log", NotLinked, v.replayPosition()))
 	case s.Action == ActionRebuild:
 		return ask("the restored server cannot catch up: " + s.Why)
@@ -170,7 +181,7 @@ func (v View) reportReplay(l *cluster.Local) {
 	}
 	// Whichever request is current, the data is no longer the old one.
 	l.Replaying, l.Rebuilt = true, l.Recovery != 0
-	if b == nil || b.Recovery == nil || b.Recovery.FromPrimary || b.Recovery.ID != v.Files.Rebuilt {
+	if !b.Rebuilding() || !v.Files.satisfy(b.Recovery) {
 		return
 	}
 	at, to := v.replayPosition(), v.replayTarget()

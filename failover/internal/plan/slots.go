@@ -110,15 +110,16 @@ func NextSlots(v SlotView) []SlotChange {
 	for _, s := range v.Slots {
 		backend, ok := wanted[s.Name]
 		delete(wanted, s.Name)
+		feedsStandby := ok && !v.Standby && backend != v.Backend
 		switch {
-		case ok && !v.Standby && backend != v.Backend && !v.State.Logical.Holds(backend) && v.givesUp(s, backend):
+		case feedsStandby && !v.servesHolder(backend) && v.givesUp(s, backend):
 			all = append(all, append(forSpace(SlotChange{Drop: s.Name}), SlotChange{Create: s.Name})...)
 		case s.Active, IsExternalSlot(s.Name):
 		case backend == v.Backend && !s.Lost:
 			all = append(all, v.advanceOwn(s)...)
 		case !ok:
 			all = append(all, SlotChange{Drop: s.Name})
-		case !v.Standby && v.State.Logical.Holds(backend):
+		case v.servesHolder(backend):
 			// A new slot would let the consumers of logical slots pass that standby (S13).
 		case s.Lost, v.tooLarge(s):
 			all = append(all, SlotChange{Drop: s.Name}, SlotChange{Create: s.Name})
@@ -130,7 +131,7 @@ func NextSlots(v SlotView) []SlotChange {
 	}
 	missing := make([]string, 0, len(wanted))
 	for name, backend := range wanted {
-		if v.Standby || !v.State.Logical.Holds(backend) {
+		if !v.servesHolder(backend) {
 			missing = append(missing, name)
 		}
 	}
@@ -139,6 +140,11 @@ func NextSlots(v SlotView) []SlotChange {
 		all = append(all, SlotChange{Create: name})
 	}
 	return append(all, nextExternalSlots(v)...)
+}
+
+// servesHolder reports whether this server is the primary, and backend is a holder of its logical slots (S13).
+func (v SlotView) servesHolder(backend string) bool {
+	return !v.Standby && v.State.Logical.Holds(backend)
 }
 
 // keepsOwn reports whether the server keeps a replication slot under its own name, to retain the WAL that
@@ -151,7 +157,8 @@ func (v SlotView) keepsOwn(standbys int) bool {
 			foreign++
 		}
 	}
-	return !v.Standby && standbys > 0 && v.State.Disk == nil && v.MaxSlots > standbys+foreign+spareSlots
+	mayNeedRewind := !v.Standby && standbys > 0 && v.State.Disk == nil
+	return mayNeedRewind && v.MaxSlots > standbys+foreign+spareSlots
 }
 
 // advanceOwn advances the slot that a primary keeps under its own name. The slot moves to the last checkpoint
@@ -163,7 +170,8 @@ func (v SlotView) keepsOwn(standbys int) bool {
 // recovery.
 func (v SlotView) advanceOwn(own Slot) []SlotChange {
 	received := slices.ContainsFunc(v.Slots, func(s Slot) bool { return s.Active && !IsExternalSlot(s.Name) && s.Restart > v.Checkpoint })
-	if v.Redo > own.Restart && (received || v.MaxRetained > 0 && own.RetainedBytes > v.MaxRetained) {
+	mayAdvance := received || v.exceedsSlotKeep(own)
+	if mayAdvance && v.Redo > own.Restart {
 		return []SlotChange{{Advance: own.Name, To: v.Redo}}
 	}
 	if v.fillsDisk(own, v.Redo, false) {
@@ -195,19 +203,23 @@ func nextExternalSlots(v SlotView) []SlotChange {
 		restart, there := v.PrimarySlots[s.Name]
 		delete(missing, s.Name)
 		seen, copied := v.Mirrored[s.Name]
+		unusedSincePromotion := !v.Standby && seen < v.Timeline
+		lostMirror := v.Standby && there && s.Lost
+		droppedOnPrimary := v.PrimarySlots != nil && !there && seen == v.State.Timeline
+		lagsOnPrimary := seen != 0 && restart < v.KeepFrom
 		switch {
 		case s.Active, !IsExternalSlot(s.Name), !copied:
-		case !v.Standby && seen < v.Timeline && v.tooLarge(s), v.Standby && there && s.Lost:
+		case unusedSincePromotion && v.tooLarge(s), lostMirror:
 			all = append(all, SlotChange{Drop: s.Name}, SlotChange{Create: s.Name})
-		case !v.Standby && seen < v.Timeline && v.fillsDisk(s, v.Redo, true):
+		case unusedSincePromotion && v.fillsDisk(s, v.Redo, true):
 			all = append(all, append(forSpace(SlotChange{Drop: s.Name}), SlotChange{Create: s.Name})...)
-		case v.Standby && v.PrimarySlots != nil && !there && seen == v.State.Timeline:
+		case v.Standby && droppedOnPrimary:
 			all = append(all, SlotChange{Drop: s.Name})
-		case v.Standby && seen != 0 && restart < v.KeepFrom && v.fillsDisk(s, v.KeepFrom, true):
+		case v.Standby && lagsOnPrimary && v.fillsDisk(s, v.KeepFrom, true):
 			all = append(all, forSpace(v.advance(s, v.KeepFrom)...)...)
 		case v.Standby:
 			switch {
-			case v.MaxRetained > 0 && s.RetainedBytes > v.MaxRetained:
+			case v.exceedsSlotKeep(s):
 				restart = v.KeepFrom
 			case seen == 0:
 				// The receiver streams from this standby, so the position of the primary's slot does not
@@ -234,9 +246,10 @@ func (v SlotView) NextMirrored() MirroredSlots {
 	for _, s := range v.Slots {
 		seen, copied := v.Mirrored[s.Name]
 		_, there := v.PrimarySlots[s.Name]
+		idleMirror := copied && !s.Active
 		switch {
 		case !IsExternalSlot(s.Name):
-		case !v.Standby && (s.Active || !copied):
+		case !v.Standby && !idleMirror:
 			next[s.Name] = v.Timeline
 		case !copied:
 			delete(next, s.Name)
@@ -255,7 +268,12 @@ const SlotGracePeriod = time.Minute
 
 // tooLarge reports whether an unused slot on a primary retains more WAL than failover.slot_keep allows.
 func (v SlotView) tooLarge(s Slot) bool {
-	return !v.Standby && v.MaxRetained > 0 && s.RetainedBytes > v.MaxRetained && s.Unused >= SlotGracePeriod
+	return !v.Standby && v.exceedsSlotKeep(s) && s.Unused >= SlotGracePeriod
+}
+
+// exceedsSlotKeep reports whether s retains more WAL than failover.slot_keep.
+func (v SlotView) exceedsSlotKeep(s Slot) bool {
+	return v.MaxRetained > 0 && s.RetainedBytes > v.MaxRetained
 }
 
 // advance returns the changes that move a slot on a standby forward to the given position.
@@ -296,7 +314,9 @@ func (v SlotView) advanceTarget(s Slot, backend string) cluster.LSN {
 func SlotName(backend string) string {
 	const prefix, most = SlotPrefix, 63 // NAMEDATALEN - 1
 	clean := strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '_' {
+		letter := r >= 'a' && r <= 'z'
+		digit := r >= '0' && r <= '9'
+		if letter || digit || r == '_' {
 			return r
 		}
 		return '_'

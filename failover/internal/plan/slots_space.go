@@ -44,8 +44,7 @@ func (v SlotView) fillsDisk(s Slot, to cluster.LSN, needed bool) bool {
 // givesUp reports whether the WAL that the slot s retains for another backend has to be given up for space. A backend
 // is absent if it is down or detached, unless it is being rewound or started.
 func (v SlotView) givesUp(s Slot, backend string) bool {
-	status := v.State.Backend(backend).Status
-	absent := (status == cluster.StatusDown || status == cluster.StatusDetached) && !slices.Contains(v.Returning, backend)
+	absent := v.State.Backend(backend).DownOrDetached() && !slices.Contains(v.Returning, backend)
 	return v.fillsDisk(s, v.releaseTo(), !absent)
 }
 
@@ -63,7 +62,7 @@ func (v SlotView) releaseTo() cluster.LSN {
 func (v SlotView) HoldersToRelease() (slots []string) {
 	for _, s := range v.Slots {
 		for i := range v.State.Backends {
-			if b := v.State.Backends[i].Name; !v.Standby && s.Name == SlotName(b) && v.State.Logical.Holds(b) && v.givesUp(s, b) {
+			if b := v.State.Backends[i].Name; v.servesHolder(b) && s.Name == SlotName(b) && v.givesUp(s, b) {
 				slots = append(slots, s.Name)
 			}
 		}

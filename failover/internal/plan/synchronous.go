@@ -85,6 +85,8 @@ type GuaranteeStep struct {
 // setting.
 func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	g := v.State.Guarantee
+	hasOwnSetting := v.Setting != "" && v.Own
+	otherIsPrimary := v.State.Primary != "" && v.State.Primary != v.Backend
 	switch {
 	case v.State.Backend(v.Backend) == nil:
 		// This member has not received the cluster state from a leader yet.
@@ -95,7 +97,7 @@ func NextGuarantee(v GuaranteeView) GuaranteeStep {
 		// A failover or switchover is replacing the primary. Leave synchronous_standby_names to the
 		// promotion, which sets it.
 		return GuaranteeStep{}
-	case v.Standby && (v.Setting == "" || !v.Own) && v.State.Primary != "" && v.State.Primary != v.Backend:
+	case v.Standby && otherIsPrimary && !hasOwnSetting:
 		names := cluster.SyncNames{Method: cluster.SyncFirst, Num: 1, Names: []string{v.State.Primary}}.String()
 		return GuaranteeStep{Set: &names}
 	case !v.Primary:
@@ -105,7 +107,9 @@ func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	switch {
 	case v.Setting != want:
 		return GuaranteeStep{Set: &want, Changed: v.Tested.ID == g.ID && v.Own}
-	case want == "" || !v.sendersAgree(g) && !v.State.StrictPending:
+	case want == "": // Commits wait for no standby, so there is nothing to prove.
+		return GuaranteeStep{}
+	case !v.sendersAgree(g) && !v.State.StrictPending:
 		return GuaranteeStep{}
 	case v.Tested.ID != g.ID:
 		return GuaranteeStep{Test: true}
@@ -180,7 +184,8 @@ func (v GuaranteeView) HasAcceptedName(s *Sender, backend string) bool {
 // unique application names that pgproxy has assigned to them.
 func (v GuaranteeView) Renamed() bool {
 	g := v.State.Guarantee
-	return g != nil && g.Token != "" && !slices.ContainsFunc(v.Senders, func(s Sender) bool { return v.chosen(&s) && g.By(s.Name) != nil })
+	usesBackendName := func(s Sender) bool { return v.chosen(&s) && g.By(s.Name) != nil }
+	return g != nil && g.Token != "" && !slices.ContainsFunc(v.Senders, usesBackendName)
 }
 
 // Followers returns the backends that are streaming and could serve as synchronous standbys.

@@ -28,6 +28,14 @@ type UpgradeFiles struct {
 // Converted reports whether the new version's data directory is complete.
 func (f UpgradeFiles) Converted() bool { return f.Result.SystemID != 0 && !f.Undone }
 
+// ended reports whether the conversion is complete or undone.
+func (f UpgradeFiles) ended() bool { return f.Converted() || f.Undone }
+
+// setAsideIn reports whether the agent has set the old data directory aside in the given upgrade.
+func (f UpgradeFiles) setAsideIn(u *cluster.Upgrade) bool {
+	return f.Operation == u.ID && f.Undone && f.Result.SetAside
+}
+
 // nextInUpgrade returns the step for a host that has to convert its data, undo that, or switch to the cluster's
 // version. It returns false if none of these applies. b may be nil.
 func nextInUpgrade(v View, b *cluster.Backend) (Step, bool) {
@@ -39,7 +47,10 @@ func nextInUpgrade(v View, b *cluster.Backend) (Step, bool) {
 	givenUp := u != nil && u.SetAside == v.Backend && b.Rebuild
 	switch {
 	case !f.Known:
-		if converts || givenUp || u != nil && (u.Committed && b.Rebuild || u.Downgraded && o != nil) {
+		mayUpgrade := u != nil && u.Committed && b.Rebuild
+		mayDowngrade := u != nil && u.Downgraded && o != nil
+		maySwitchVersion := mayUpgrade || mayDowngrade
+		if converts || givenUp || maySwitchVersion {
 			return wait("the records of the upgrade have not been read"), true
 		}
 	case u != nil && u.Downgraded && u.Version == f.Switched:
@@ -55,9 +66,9 @@ func nextInUpgrade(v View, b *cluster.Backend) (Step, bool) {
 		}
 	case converts && f.Operation != o.ID:
 		return Step{Action: ActionConvert, Operation: o.ID, Why: "converting the data"}, true
-	case converts && (f.Converted() || f.Undone):
+	case converts && f.ended():
 		return wait("the conversion has ended"), true
-	case givenUp && !(f.Operation == u.ID && f.Undone && f.Result.SetAside):
+	case givenUp && !f.setAsideIn(u):
 		return Step{Action: ActionUndoConvert, Operation: u.ID, SetAside: true, Why: "a standby replaces this server"}, true
 	case f.Operation != 0 && !f.Undone:
 		return Step{Action: ActionUndoConvert, Operation: f.Operation, SetAside: f.Linked, Why: "the conversion was not committed"}, true
@@ -69,8 +80,10 @@ func nextInUpgrade(v View, b *cluster.Backend) (Step, bool) {
 // that version only stops taking writes, until an operator requests its rebuild.
 func nextAfterDowngrade(v View, b *cluster.Backend) Step {
 	forsaken := v.State.Forsaken(v.Backend)
+	wouldStartAsPrimary := v.Server.State == cluster.ServerStopped && !v.Server.StandbySignal
+	mayTakeWrites := v.Server.State == cluster.ServerPrimary || wouldStartAsPrimary
 	switch {
-	case forsaken && (v.Server.State == cluster.ServerPrimary || v.Server.State == cluster.ServerStopped && !v.Server.StandbySignal):
+	case forsaken && mayTakeWrites:
 		// The step also creates standby.signal, so that an operator can start the server for reading.
 		return Step{Action: ActionStopHard, Why: "the cluster has returned to the old version"}
 	case b.Status == cluster.StatusDetached:
