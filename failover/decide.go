@@ -102,7 +102,8 @@ func Decide(in Input) Decision {
 	for _, step := range due {
 		step(p)
 	}
-	if b := p.state.Backend(p.state.Primary); b != nil && b.Status != cluster.StatusDown && p.state.Operation == nil || p.withoutBackends() {
+	inService := p.hasLivePrimary() && p.state.Operation == nil
+	if inService || p.withoutBackends() {
 		p.waiting = ""
 	} else if p.waiting == "" { // no step has given a more specific reason
 		p.waiting = p.describeBackends()
@@ -263,7 +264,7 @@ func (p *pass) activeBackends() []*cluster.Backend {
 	var all []*cluster.Backend
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		if b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering {
+		if b.Active() {
 			all = append(all, b)
 		}
 	}
@@ -290,6 +291,15 @@ func (p *pass) voter(member string) bool { return slices.Contains(p.in.Voters, m
 func (p *pass) majority() int { return len(p.in.Voters)/2 + 1 }
 
 func (p *pass) managed() bool { return p.state.FailsOver(p.in.Mode == ModeManaged) }
+
+// mayIntervene reports whether pgproxy manages the servers, and no operation is in progress (S3).
+func (p *pass) mayIntervene() bool { return p.managed() && p.state.Operation == nil }
+
+// hasLivePrimary reports whether the State has a primary whose status is not down.
+func (p *pass) hasLivePrimary() bool {
+	b := p.state.Backend(p.state.Primary)
+	return b != nil && b.Status != cluster.StatusDown
+}
 
 // adoptConfiguration copies the backends and virtual IPs from the configuration into the State when the
 // reachable voters form a majority and all have the same configuration. A change that is rolled out member by
@@ -402,6 +412,21 @@ func (p *pass) sameCluster(o cluster.Observation) bool {
 	return p.state.SystemID == 0 || o.SystemID == p.state.SystemID
 }
 
+// seenAsPrimary reports whether the observed server runs as a primary with the cluster's system identifier.
+func (p *pass) seenAsPrimary(o cluster.Observation) bool {
+	return o.Role == cluster.RolePrimary && p.sameCluster(o)
+}
+
+// seenAsStandby reports whether the observed server runs as a standby with the cluster's system identifier.
+func (p *pass) seenAsStandby(o cluster.Observation) bool {
+	return o.Role == cluster.RoleStandby && p.sameCluster(o)
+}
+
+// streamsOn reports whether the observed standby streams WAL of the given timeline.
+func streamsOn(o cluster.Observation, timeline uint32) bool {
+	return o.Streaming && o.Timeline == timeline
+}
+
 // observedPrimaries returns the observations of the servers that run as a primary with this cluster's system
 // identifier. It skips servers that are detached, need a rebuild or are being rebuilt, and the backend named
 // by except. If several backends lead to one server, only the first counts, and none if except is among them.
@@ -413,8 +438,12 @@ func (p *pass) observedPrimaries(except string) []cluster.Observation {
 	}
 	for _, b := range p.activeBackends() {
 		o, ok := p.readyObservation(b)
+		if !ok || !p.seenAsPrimary(o) {
+			continue
+		}
 		id := identityOf(o)
-		if ok && o.Role == cluster.RolePrimary && p.sameCluster(o) && b.Name != except && !b.Rebuild && !id.is(skipped) && !slices.ContainsFunc(all, id.is) {
+		alias := id.is(skipped) || slices.ContainsFunc(all, id.is)
+		if b.Name != except && !b.Rebuild && !alias {
 			all = append(all, o)
 		}
 	}

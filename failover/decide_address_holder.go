@@ -37,9 +37,10 @@ func (p *pass) nextHolder(a cluster.Address) (next, why string) {
 	}
 	next = p.fittest(a.Address)
 	gone := a.Holder != "" && !p.available(a.Holder)
+	removed := gone && p.state.Epoch > 0 && !slices.Contains(p.in.Voters, a.Holder)
 	switch {
 	case !gone && p.inSameCut(a, next):
-	case next != "", gone && p.state.Epoch > 0 && !slices.Contains(p.in.Voters, a.Holder):
+	case next != "" || removed:
 		return next, why
 	}
 	return a.Holder, ""
@@ -113,7 +114,7 @@ func (p *pass) whyCannotHold(member, address string, wait time.Duration) string 
 // holds.
 func (p *pass) missesPrimary(member string) bool {
 	b := p.state.Backend(p.state.Primary)
-	return b != nil && b.Status == cluster.StatusUp && p.views[b.Name].reached > 0 && slices.Contains(p.views[b.Name].failed, member)
+	return b.Up() && p.views[b.Name].reached > 0 && slices.Contains(p.views[b.Name].failed, member)
 }
 
 // anyGatewayReached reports whether any reachable member gets a response from a gateway that vip.check lists
@@ -122,7 +123,8 @@ func (p *pass) missesPrimary(member string) bool {
 func (p *pass) anyGatewayReached(address string) bool {
 	for _, m := range p.members() {
 		r := p.in.Reports[m]
-		if p.available(m) && !r.Witness && slices.ContainsFunc(r.Links, func(l cluster.Link) bool { return l.Address == address && l.Gateway && l.Carrier }) {
+		reachesGateway := func(l cluster.Link) bool { return l.Address == address && l.Online() }
+		if p.available(m) && !r.Witness && slices.ContainsFunc(r.Links, reachesGateway) {
 			return true
 		}
 	}
@@ -158,7 +160,8 @@ func (p *pass) cutFromPrimary(member string, wait time.Duration) bool {
 	}
 	answered := 0 // number of voters that got a response while this member got none
 	for _, s := range l.probes {
-		if s.voter && s.Alive && s.at.After(began) && !s.at.Add(-s.Took).After(last) {
+		meanwhile := s.at.After(began) && !s.at.Add(-s.Took).After(last)
+		if s.voter && s.Alive && meanwhile {
 			answered++
 		}
 	}

@@ -122,12 +122,14 @@ func prefer(a, b bool) int {
 // The result is "" if replication is asynchronous or pgproxy's own choice of synchronous standbys is in
 // effect. Standbys that are detached or being rebuilt are ignored.
 func (p *pass) lostStandbyAhead(best candidate, reported []candidate) string {
-	if g := p.state.Guarantee; p.state.Sync.Method == cluster.SyncNone || g != nil && g.InForce {
+	if p.state.Sync.Method == cluster.SyncNone || p.state.Guarantee.Enforced() {
 		return ""
 	}
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		if !slices.Contains(p.state.Sync.Standbys, b.Name) && b.Name != p.state.Primary && b.Name != p.state.Former && p.missingBytes(best, b, reported) > 0 {
+		standby := b.Name != p.state.Primary && b.Name != p.state.Former
+		recordedAsSynchronous := slices.Contains(p.state.Sync.Standbys, b.Name)
+		if standby && !recordedAsSynchronous && p.missingBytes(best, b, reported) > 0 {
 			return b.Name
 		}
 	}
@@ -138,8 +140,8 @@ func (p *pass) lostStandbyAhead(best candidate, reported []candidate) string {
 // candidate, is detached or is being rebuilt.
 func (p *pass) missingBytes(best candidate, b *cluster.Backend, reported []candidate) uint64 {
 	end := p.knownWALEnd(b.Name)
-	if end <= best.end || b.Status == cluster.StatusDetached || b.Status == cluster.StatusRecovering ||
-		slices.ContainsFunc(reported, func(c candidate) bool { return c.name == b.Name }) {
+	isCandidate := slices.ContainsFunc(reported, func(c candidate) bool { return c.name == b.Name })
+	if end <= best.end || !b.Active() || isCandidate {
 		return 0
 	}
 	return uint64(end - best.end)
@@ -200,11 +202,14 @@ func (p *pass) excessiveLag(best candidate, reported []candidate, old *cluster.B
 		b := &p.state.Backends[i]
 		// Use the agent's last report regardless of its age. A new leader may have none.
 		l := p.in.Reports[b.Agent].Local
-		if b.Rebuild || l != nil && l.Marker {
+		halfRewritten := l != nil && l.Marker
+		if b.Rebuild || halfRewritten {
 			continue
 		}
 		exact := canStart && b.Name == old.Name && l.Clean
-		if n := p.missingBytes(best, b, reported); n > most && (n > max(maxLag, maxLagSeconds*p.in.Known.Pace.Second) || exact) {
+		n := p.missingBytes(best, b, reported)
+		tolerated := !exact && n <= max(maxLag, maxLagSeconds*p.in.Known.Pace.Second)
+		if n > most && !tolerated {
 			why, most = fmt.Sprintf("%s lacks WAL that %s has", best.name, b.Name), n
 		}
 	}

@@ -61,12 +61,14 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	// the server earlier.
 	back := min(lost, p.in.Reports[old.Agent].Up)
 	hung := p.views[old.Name].finding.verdict == verdictHung && back == lost
+	l := p.agentReport(old)
+	agentRestarts := l != nil && !hung && !l.CrashedAgain
 	switch {
 	case p.whyFullDiskStays(old) != "":
 		return p.whyFullDiskStays(old)
-	case p.agentReport(old) != nil && !hung && !p.agentReport(old).CrashedAgain && back < p.in.RestartWait+timing.AgentStart:
+	case agentRestarts && back < p.in.RestartWait+timing.AgentStart:
 		return "it is being started again on the same host"
-	case p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.leftBehind(old) && lost < p.in.StartWait:
+	case p.mayBeBooting(old) && lost < p.in.StartWait:
 		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)
 	}
 	if p.fallbackStandby() != nil {
@@ -94,7 +96,8 @@ func (p *pass) sharedDiskStillFull() bool {
 		return false
 	}
 	l := p.agentReport(p.state.Backend(p.state.Primary))
-	return l != nil && l.RecentlyFull && l.Storage != "" && !p.clientsWrite()
+	full := l != nil && l.RecentlyFull && l.Storage != ""
+	return full && !p.clientsWrite()
 }
 
 // fallbackStandby returns the streaming standby that an operator has chosen, with promote --accept-loss, to
@@ -216,7 +219,9 @@ func (p *pass) finishDiskStopPhase(o *cluster.Operation) {
 func (p *pass) abandonDiskCandidate(o *cluster.Operation) {
 	b := p.state.Backend(o.Candidate)
 	l := p.agentReport(b)
-	if p.withoutProgress(b.Name, p.timeInPhase()) < p.in.PromoteWait || l != nil && l.Server == cluster.ServerStarting || l != nil && l.Promoted {
+	overdue := p.withoutProgress(b.Name, p.timeInPhase()) >= p.in.PromoteWait
+	tookOver := l != nil && l.Promoted
+	if !overdue || l.ServerIs(cluster.ServerStarting) || tookOver {
 		return
 	}
 	if why := p.whyFullDiskStays(b); why != "" {
@@ -284,8 +289,9 @@ func (p *pass) splitBrain(b *cluster.Backend) string {
 	known := slices.IndexFunc(p.state.Problems, cluster.Problem{Kind: cluster.ProblemSplitBrain, Backend: b.Name}.Same)
 	own, its := p.diskReport(b), p.diskReport(other)
 	unseen := func(d *cluster.LocalDisk) bool { return !d.Connected && len(d.Generations) == 0 }
+	bothSeen := !unseen(own) && !unseen(its)
 	switch {
-	case (unseen(own) || unseen(its)) && known >= 0:
+	case !bothSeen && known >= 0:
 		return p.state.Problems[known].Detail // keep the problem until both hosts report their disks again
 	case !diskowner.Split(own.Generations, its.Generations):
 		return ""

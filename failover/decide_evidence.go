@@ -92,7 +92,7 @@ func (e *evidence) find() finding {
 // shutDown returns verdictDead for a server once it has written its shutdown checkpoint. It accepts no more
 // writes, even though its postmaster has not exited yet.
 func shutDown(e *evidence) finding {
-	if l := e.local; l == nil || l.Postmaster != cluster.PostmasterStopping || l.Server != cluster.ServerStopped || !l.Clean {
+	if !e.local.StoppedCleanly() || e.local.Postmaster != cluster.PostmasterStopping {
 		return finding{}
 	}
 	return finding{verdictDead, &cause.Cause{Code: cause.ShutDown}}
@@ -111,7 +111,8 @@ func noProcess(e *evidence) finding {
 		// server's processes, but this agent saw the postmaster before it died.
 		newer = nil
 	}
-	if len(newer) > 0 || len(refused) == 0 && len(e.failed()) < len(e.views) {
+	probesConfirm := len(refused) > 0 || e.allFailed()
+	if len(newer) > 0 || !probesConfirm {
 		return finding{}
 	}
 	code := cause.NoProcess
@@ -129,8 +130,10 @@ func (e *evidence) postmasterGone() bool {
 		return false
 	case l.Postmaster == cluster.PostmasterUnknown: // the agent runs an older release
 		return l.Server == cluster.ServerStopped || l.Server == cluster.ServerMissing
+	case l.Postmaster == cluster.PostmasterKilled:
+		return true
 	}
-	return l.Postmaster == cluster.PostmasterKilled || l.Postmaster == cluster.PostmasterGone && l.Server != cluster.ServerBusy && l.Server != cluster.ServerUnknown
+	return l.Postmaster == cluster.PostmasterGone && !l.ServerIs(cluster.ServerBusy, cluster.ServerUnknown)
 }
 
 // refusedByTwo returns verdictDead for a server if a majority gets no response and its host refuses
@@ -145,7 +148,8 @@ func refusedByTwo(e *evidence) finding {
 		return finding{}
 	}
 	refused := e.members(func(l *memberView) bool { return l.refused })
-	if len(refused) == 0 || !e.majority(len(e.failed())) || len(refused) < 2 && e.failures() <= e.retries {
+	confirmed := len(refused) >= 2 || e.failures() > e.retries
+	if len(refused) == 0 || !e.majority(len(e.failed())) || !confirmed {
 		return finding{}
 	}
 	if e.local != nil {
@@ -167,15 +171,21 @@ func refusedByTwo(e *evidence) finding {
 // voters, and no member or standby has heard from the server meanwhile. If a member runs on that host, it
 // must have stopped reporting too, and the cluster must have at least three voters.
 func hostLost(e *evidence) finding {
-	if e.agent != "" && (e.agentSilent == 0 || e.agentSilent < e.timers.GiveUp() || e.voters < 3) {
+	memberGivenUp := e.agentSilent != 0 && e.agentSilent >= e.timers.GiveUp()
+	memberLostToo := memberGivenUp && e.voters >= 3
+	if e.agent != "" && !memberLostToo {
 		return finding{}
 	}
 	// A member that was gone long before confirms nothing about the length of this silence.
 	longGone := e.timers.GiveUp() > 0 && e.agentSilent >= e.timers.GiveUp()+timing.ReturnMargin
 	wait := e.timers.HostLost(e.agent != "" && !longGone)
 	cut := e.members(func(l *memberView) bool {
+		if l.unacknowledged >= wait {
+			return true
+		}
 		// A member of an older release cannot distinguish an unresponsive host from an unresponsive server.
-		return l.unacknowledged >= wait || l.olderRelease && !l.answers && !l.refused && l.unanswered >= wait
+		timedOut := !l.answers && !l.refused
+		return l.olderRelease && timedOut && l.unanswered >= wait
 	})
 	if !e.majority(len(cut)) || e.answeredWithin(wait) || e.sinceWALMessage < wait {
 		return finding{}
@@ -198,10 +208,12 @@ func postmasterStopped(e *evidence) finding {
 // cutOff returns verdictDead for a server if it is running but a majority cannot connect to it, for example
 // because of a firewall or a change of listen_addresses.
 func cutOff(e *evidence) finding {
+	wait := e.timers.HungAfter()
 	cut := e.members(func(l *memberView) bool {
-		return !l.answers && (l.refused && l.unanswered >= e.timers.HungAfter() && l.probeAge < e.runningFor || l.unacknowledged >= e.timers.Tolerating(e.timers.HungAfter()))
+		blocked := e.refusesWhileRunning(l, wait) || l.unacknowledged >= e.timers.Tolerating(wait)
+		return !l.answers && blocked
 	})
-	if !e.majority(len(cut)) || e.answeredWithin(e.timers.HungAfter()) || e.local == nil || e.runningFor < e.timers.HungAfter() {
+	if !e.majority(len(cut)) || e.answeredWithin(wait) || !e.hasRunFor(wait) {
 		return finding{} // a server that has just started may not have been probed yet
 	}
 	return finding{verdictDead, &cause.Cause{Code: cause.CutOff, Members: cut, Errors: e.errors()}}
@@ -255,8 +267,12 @@ func (e *evidence) hostFrozen(silence time.Duration) bool {
 	kernels := e.members(func(l *memberView) bool { return l.unanswered >= e.timers.HungAfter() && l.unacknowledged == 0 })
 	// A primary must also have stopped sending to its standbys. If they still hear from it, the server may
 	// just be slow while the pgproxy on its host has died.
-	unheard := !e.primary || e.sinceWALMessage != forever && e.sinceWALMessage-e.sinceStandbyResponse >= e.timers.HungAfter()
-	return silence >= wait && e.agentSilent >= e.timers.Tolerating(e.timers.HungAfter()) && unheard && e.majority(len(kernels))
+	stoppedSending := e.sinceWALMessage != forever && e.sinceWALMessage-e.sinceStandbyResponse >= e.timers.HungAfter()
+	if e.primary && !stoppedSending {
+		return false
+	}
+	memberSilent := e.agentSilent >= e.timers.Tolerating(e.timers.HungAfter())
+	return silence >= wait && memberSilent && e.majority(len(kernels))
 }
 
 // unansweredLogin judges a server whose existing sessions work but whose new logins get no response. A server
@@ -316,6 +332,18 @@ func (e *evidence) members(is func(*memberView) bool) []string {
 
 func (e *evidence) failed() []string {
 	return e.members(func(l *memberView) bool { return !l.answers })
+}
+
+// allFailed reports whether no voter's last probe got a response.
+func (e *evidence) allFailed() bool { return len(e.failed()) >= len(e.views) }
+
+// hasRunFor reports whether the agent has been reporting a running postmaster for at least d.
+func (e *evidence) hasRunFor(d time.Duration) bool { return e.local != nil && e.runningFor >= d }
+
+// refusesWhileRunning reports whether the host has refused a member's connections for at least d, the last time while the
+// postmaster was running.
+func (e *evidence) refusesWhileRunning(v *memberView, d time.Duration) bool {
+	return v.refused && v.unanswered >= d && v.probeAge < e.runningFor
 }
 
 // failures returns the highest number of consecutive failed probes of any member.

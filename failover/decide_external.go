@@ -40,7 +40,10 @@ func releaseAgentWork(p *pass) {
 // agent, or if the reachable voters form a majority and all leave the servers to another tool. The leader's
 // mode is not enough, because one member with another configuration must not erase the rebuild marks (S6).
 func (p *pass) agentsMayWork() bool {
-	return p.state.HasAgents() && (p.in.Mode == ModeManaged || p.in.Mode == ModeOff || p.memberMayManage())
+	if !p.state.HasAgents() {
+		return false
+	}
+	return p.in.Mode == ModeManaged || p.in.Mode == ModeOff || p.memberMayManage()
 }
 
 // memberMayManage reports whether a voter may run with failover.mode managed. It is false only if the reachable
@@ -49,7 +52,7 @@ func (p *pass) memberMayManage() bool {
 	agreeing := 0
 	for _, member := range p.in.Voters {
 		r, reported := p.in.Reports[member]
-		if r.Managed || !reported && p.in.present(member) {
+		if r.Managed || p.in.awaitsFirstReport(member) {
 			return true
 		}
 		if reported {
@@ -62,7 +65,8 @@ func (p *pass) memberMayManage() bool {
 // followsPromotions reports whether pgproxy moves to a primary that another tool has promoted. If pgproxy
 // manages failover itself, it leaves such a server to the operator (S6).
 func (p *pass) followsPromotions() bool {
-	return p.in.Mode != ModeOff && !p.managed() && p.state.Operation == nil && p.state.LastPrimary() != ""
+	otherToolPromotes := p.in.Mode != ModeOff && !p.managed()
+	return otherToolPromotes && p.state.Operation == nil && p.state.LastPrimary() != ""
 }
 
 // leaveDesertedPrimary stops using a primary that is still running, if another server is a primary on a newer
@@ -77,7 +81,8 @@ func leaveDesertedPrimary(p *pass) {
 		return
 	}
 	o, probed := p.observation(b)
-	if !probed || b.Status == cluster.StatusDown && !o.Ready {
+	stillRuns := b.Status != cluster.StatusDown || o.Ready
+	if !probed || !stillRuns {
 		return
 	}
 	if newer := p.newerPrimaries(b.Name); len(newer) > 0 && !p.hasFollower(p.state.Timeline) && !p.standbyUnknown() {
@@ -91,7 +96,7 @@ func leaveDesertedPrimary(p *pass) {
 func (p *pass) hasFollower(timeline uint32) bool {
 	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
 		o, ok := p.readyObservation(b)
-		return ok && o.Role == cluster.RoleStandby && p.sameCluster(o) && o.Streaming && o.Timeline == timeline
+		return ok && p.seenAsStandby(o) && streamsOn(o, timeline)
 	})
 }
 
@@ -103,7 +108,8 @@ func (p *pass) standbyUnknown() bool {
 // inDoubt reports whether b has not responded to a recent probe, but is neither down nor detached.
 func (p *pass) inDoubt(b *cluster.Backend) bool {
 	o, probed := p.observation(b)
-	return (!probed || !o.Alive) && b.Status != cluster.StatusDown && b.Status != cluster.StatusDetached
+	responds := probed && o.Alive
+	return !responds && !b.DownOrDetached()
 }
 
 // adoptExternalPromotion adopts a server that another tool or an operator has promoted. The recorded primary
@@ -113,7 +119,7 @@ func (p *pass) inDoubt(b *cluster.Backend) bool {
 // If the former primary still runs as a primary, a standby must follow the new one. Otherwise a failover
 // cannot be distinguished from a standby that was promoted for a test, and neither server gets writes.
 func adoptExternalPromotion(p *pass) {
-	if b := p.state.Backend(p.state.Primary); !p.followsPromotions() || b != nil && b.Status != cluster.StatusDown {
+	if !p.followsPromotions() || p.hasLivePrimary() {
 		return
 	}
 	former, contested := p.formerPrimaryRuns()
@@ -126,9 +132,14 @@ func adoptExternalPromotion(p *pass) {
 		p.wait("no primary on a timeline newer than %d: %s", p.state.Timeline, p.describeBackends())
 	case len(promoted) > 1:
 		p.wait("%d primaries on a timeline newer than %d: %s", len(promoted), p.state.Timeline, p.describeBackends())
-	case !contested || former.Timeline != promoted[0].Timeline && p.hasFollower(promoted[0].Timeline):
+	case !contested || p.standbyPrefers(promoted[0], former):
 		p.adopt(promoted[0], "promoted outside of pgproxy")
 	}
+}
+
+// standbyPrefers reports whether a standby streams on the timeline of one primary, which is not that of its rival.
+func (p *pass) standbyPrefers(primary, rival cluster.Observation) bool {
+	return rival.Timeline != primary.Timeline && p.hasFollower(primary.Timeline)
 }
 
 // quarantineDivergedStandbys stops the reads on a standby that does not stream and has more WAL than the
@@ -148,7 +159,8 @@ func quarantineDivergedStandbys(p *pass) {
 // primary on the same timeline. It returns false if pgproxy manages the servers.
 func (p *pass) aheadOfPrimary(b *cluster.Backend) bool {
 	o, ok := p.readyObservation(b)
-	return !p.managed() && ok && b.Status == cluster.StatusUp && o.Role == cluster.RoleStandby && !p.followsPrimary(b, o)
+	standbyInUse := ok && b.Status == cluster.StatusUp && o.Role == cluster.RoleStandby
+	return !p.managed() && standbyInUse && !p.followsPrimary(b, o)
 }
 
 // A backend's address can lead to different servers over time, as a cloud's writer and reader endpoints do.
@@ -179,7 +191,8 @@ func (id ServerIdentity) is(o cluster.Observation) bool {
 // value if it is unknown or pgproxy manages the servers.
 func (p *pass) primaryIdentity() ServerIdentity {
 	id := p.in.Known.trackPrimaryServer(&p.state, p.in.Reports).PrimaryServer
-	if p.managed() || id.SystemID != p.state.SystemID || id.Timeline != 0 && id.Timeline != p.state.Timeline {
+	otherTimeline := id.Timeline != 0 && id.Timeline != p.state.Timeline
+	if p.managed() || id.SystemID != p.state.SystemID || otherTimeline {
 		return ServerIdentity{}
 	}
 	return id
@@ -190,17 +203,21 @@ func (p *pass) primaryIdentity() ServerIdentity {
 // last promotion. That backend is the writer endpoint, and the promotion was merely seen through the reader
 // endpoint first.
 func followPrimaryAlias(p *pass) {
-	if p.state.Operation != nil || p.state.Format < cluster.Release101 || p.lacksPositions() && len(p.observedPrimaries("")) > 1 {
+	ambiguous := p.lacksPositions() && len(p.observedPrimaries("")) > 1
+	if p.state.Operation != nil || p.state.Format < cluster.Release101 || ambiguous {
 		return
 	}
 	id, previous := p.primaryIdentity(), ""
 	if terms := p.state.PrimaryTerms; len(terms) > 1 {
 		previous = terms[len(terms)-2].Backend
 	}
-	b := p.state.Backend(p.state.Primary)
-	lost, next := b == nil || b.Status == cluster.StatusDown, ""
+	next := ""
 	for _, alias := range p.activeBackends() {
-		if o, ok := p.readyObservation(alias); ok && id.is(o) && (alias.Name == previous || lost && next == "") {
+		if o, ok := p.readyObservation(alias); !ok || !id.is(o) {
+			continue
+		}
+		needsAlias := !p.hasLivePrimary() && next == ""
+		if alias.Name == previous || needsAlias {
 			next = alias.Name
 		}
 	}
@@ -232,13 +249,17 @@ func reportUnadoptedPrimaries(p *pass) {
 // is false for a server that a running primary on a newer timeline supersedes.
 func (p *pass) needsAdoption(b *cluster.Backend) bool {
 	o, ok := p.readyObservation(b)
-	if p.managed() || p.patroniDecides() || !ok || o.Role != cluster.RolePrimary || b.Name == p.state.Primary {
+	unrecordedPrimary := ok && o.Role == cluster.RolePrimary && b.Name != p.state.Primary
+	if p.managed() || p.patroniDecides() || !unrecordedPrimary {
 		return false
 	}
-	if primary, recorded, ready := p.recordedPrimary(); primary != nil && primary.Status != cluster.StatusDown && (ready || !recorded.Alive) {
+	_, recorded, ready := p.recordedPrimary()
+	refusesLogins := recorded.Alive && !ready
+	if p.hasLivePrimary() && !refusesLogins {
 		return false
 	}
-	if p.state.LastPrimary() == "" && (p.timeInStatus(b) < unadoptedWait || slices.ContainsFunc(p.activeBackends(), p.startsUp)) {
+	stillStarting := p.timeInStatus(b) < unadoptedWait || slices.ContainsFunc(p.activeBackends(), p.startsUp)
+	if p.state.LastPrimary() == "" && stillStarting {
 		return false
 	}
 	return !slices.ContainsFunc(p.activeBackends(), func(other *cluster.Backend) bool {

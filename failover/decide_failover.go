@@ -25,7 +25,8 @@ func beginFailover(p *pass) {
 		o, ok := p.readyObservation(old)
 		demoted = ok && o.Role == cluster.RoleStandby
 	}
-	if !p.views[old.Name].down && !demoted && !p.restored(old) && !p.diskHangs(old) && p.whyUnusable(old) == nil {
+	lost := p.views[old.Name].down || demoted || p.restored(old)
+	if !lost && !p.cannotServeWrites(old) {
 		return
 	}
 	if why := p.whyNoFailover(old); why != nil {
@@ -38,6 +39,14 @@ func beginFailover(p *pass) {
 	})
 }
 
+// cannotServeWrites reports whether b is the primary and matches the row "cannot write" or "unreachable" (S4).
+func (p *pass) cannotServeWrites(b *cluster.Backend) bool {
+	return p.diskHangs(b) || p.whyUnusable(b) != nil
+}
+
+// watchesWrites reports whether failover.disk_wait allows the replacement of a primary that cannot write.
+func (p *pass) watchesWrites() bool { return p.in.timers().DiskWait() > 0 }
+
 // diskHangs reports whether writes to the disk of the recorded primary have hung for disk_wait. The server
 // may still respond to queries from memory, but it cannot commit.
 func (p *pass) diskHangs(old *cluster.Backend) bool {
@@ -47,7 +56,8 @@ func (p *pass) diskHangs(old *cluster.Backend) bool {
 	if p.state.OnDisk(old.Name) {
 		return false
 	}
-	return l != nil && old.Name == p.state.Primary && p.in.timers().DiskWait() > 0 && l.DiskHangs >= p.in.timers().DiskHangs()
+	hangs := l != nil && l.DiskHangs >= p.in.timers().DiskHangs()
+	return old.Name == p.state.Primary && p.watchesWrites() && hangs
 }
 
 // sinceRestartAllowed returns the time since a failover was aborted in order to let the lost primary's agent
@@ -86,7 +96,7 @@ func (p *pass) resumesFromFence(old *cluster.Backend) bool {
 		return ok && o.Role == cluster.RoleStandby && p.in.Now.Sub(p.in.Since) < p.in.timers().Rejoin()
 	}
 	l := p.agentReport(old)
-	if l == nil || !l.Fenced || l.Server == cluster.ServerPrimary || r.Fault != "" {
+	if !l.StillFenced() || r.Fault != "" {
 		return false
 	}
 	wait := p.in.RestartWait + timing.AgentStart
@@ -101,7 +111,11 @@ func (p *pass) resumesFromFence(old *cluster.Backend) bool {
 // canRestart reports whether the lost primary is stopped and its agent could restart it.
 func (p *pass) canRestart(old *cluster.Backend) bool {
 	l := p.agentReport(old)
-	return l != nil && l.Server == cluster.ServerStopped && !l.Marker && !old.Rebuild && l.SystemID == p.state.SystemID && l.Timeline == p.state.Timeline
+	if !l.ServerIs(cluster.ServerStopped) {
+		return false
+	}
+	dataIntact := !l.Marker && !old.Rebuild
+	return dataIntact && p.state.OnTimeline(l.SystemID, l.Timeline)
 }
 
 // lostFor returns how long a lost server has been down. A server can also be lost without having the status
@@ -158,7 +172,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 	}
 	// Give a primary that was shut down cleanly time to come back. Use its agent's last report for this, even
 	// if the agent has since stopped reporting.
-	if l := p.in.Reports[old.Agent].Local; l != nil && l.Backend == old.Name && l.Server == cluster.ServerStopped && l.Clean && !p.restored(old) {
+	if l := p.in.Reports[old.Agent].Local; l.Describes(old) && l.StoppedCleanly() && !p.restored(old) {
 		// A primary whose status is not down yet has used none of its restart_wait.
 		if old.Status != cluster.StatusDown || p.timeInStatus(old) < p.in.RestartWait {
 			return cause.Quote(fmt.Sprintf("it was shut down cleanly and has %v to come back", p.in.RestartWait))
@@ -173,7 +187,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 	if p.isRestarting(old) {
 		return cause.Quote("it is being started again")
 	}
-	if p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.standbyHasAllWAL(old) && !p.leftBehind(old) && !p.restored(old) {
+	if p.mayBeBooting(old) && !p.standbyHasAllWAL(old) && !p.restored(old) {
 		return cause.Quote(fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait))
 	}
 	if o, ok := p.readyObservation(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {
@@ -182,7 +196,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 	}
 	var candidates []candidate
 	for i := range p.state.Backends {
-		if b := &p.state.Backends[i]; b.Name != old.Name && (p.mayBecomePrimary(b) || p.runsWithOldData(b)) {
+		if b := &p.state.Backends[i]; b.Name != old.Name && p.mayBeCandidate(b) {
 			l := p.agentReport(b)
 			candidates = append(candidates, candidate{
 				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, rebuilding: b.Recovery != nil, unfit: p.unfitAsPrimary(b, l),
@@ -209,17 +223,23 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 	// a first failover begins immediately, which stops the server and has it restarted. A primary that is not
 	// down, or that an operator has detached, is not expected to return.
 	l := p.agentReport(old)
-	starts := p.canRestart(old) || l != nil && (l.Server == cluster.ServerBusy || l.Server == cluster.ServerStarting)
+	starts := p.canRestart(old) || l.ServerIs(cluster.ServerBusy, cluster.ServerStarting)
 	if best.rebuilding && starts && p.lostFor(old) < p.in.StartWait {
 		return cause.Quote("it is being started again, and the only candidate " + best.name + " is waiting for a rebuild")
 	}
 	_, tried := p.sinceRestartAllowed()
-	runs := l != nil && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerHung)
-	returns := p.views[old.Name].down && old.Status != cluster.StatusDetached && (!runs || tried)
+	needsStopFirst := l.ServerIs(cluster.ServerPrimary, cluster.ServerHung) && !tried
+	returns := p.views[old.Name].down && old.Status != cluster.StatusDetached && !needsStopFirst
 	if lag, _ := p.excessiveLag(*best, candidates, old, false); lag != "" && returns && p.lostFor(old) < p.in.StartWait {
 		return cause.Quote(fmt.Sprintf("it has %v to come back: %s", p.in.StartWait, lag))
 	}
 	return nil
+}
+
+// mayBeBooting reports whether the primary may still be starting after a power failure: the members have just started, a
+// majority has not seen it yet, and no takeover has given up its host (S4).
+func (p *pass) mayBeBooting(old *cluster.Backend) bool {
+	return p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.leftBehind(old)
 }
 
 // allStartedRecently reports whether all reachable members started less than start_wait ago, as after a power
@@ -238,13 +258,16 @@ func (p *pass) allStartedRecently() bool {
 // its WAL.
 func (p *pass) standbyHasAllWAL(old *cluster.Backend) bool {
 	l := p.agentReport(old)
-	if l == nil || l.Server != cluster.ServerStopped || !l.Clean || l.End == 0 || l.Timeline != p.state.Timeline ||
-		p.restored(old) || l.Comparison.Pending || l.Comparison.Ahead != "" {
+	finalPositionKnown := l.StoppedCleanly() && l.End != 0 && l.Timeline == p.state.Timeline
+	if !finalPositionKnown {
+		return false
+	}
+	mayHaveLostWAL := p.restored(old) || l.Comparison.Pending || l.Comparison.Ahead != ""
+	if mayHaveLostWAL {
 		return false
 	}
 	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
-		standby := p.agentReport(b)
-		return b.Name != old.Name && b.Preference.Promotable() && p.mayBecomePrimary(b) && standby.Timeline == l.Timeline && standby.End >= l.End
+		return b.Name != old.Name && p.mayPromote(b) && p.agentReport(b).HasWAL(l.Timeline, l.End)
 	})
 }
 
@@ -252,18 +275,32 @@ func (p *pass) standbyHasAllWAL(old *cluster.Backend) bool {
 // latest report. The standby may still be receiving WAL.
 func (p *pass) mayBecomePrimary(b *cluster.Backend) bool {
 	l := p.agentReport(b)
-	return l != nil && eligible(b, l) && p.onRecordedHistory(b, l)
+	return l != nil && b.EligibleWith(l) && p.onRecordedHistory(b, l)
+}
+
+// mayPromote is like mayBecomePrimary, but excludes a standby with failover_priority 0.
+func (p *pass) mayPromote(b *cluster.Backend) bool {
+	return b.Preference.Promotable() && p.mayBecomePrimary(b)
+}
+
+// mayBeCandidate is like mayBecomePrimary, but includes a standby that still has its old data during a rebuild.
+func (p *pass) mayBeCandidate(b *cluster.Backend) bool {
+	return p.mayBecomePrimary(b) || p.runsWithOldData(b)
 }
 
 // runsWithOldData reports whether b is being rebuilt but is still a working standby on its old data. Such a
 // server can be promoted if no other standby qualifies.
 func (p *pass) runsWithOldData(b *cluster.Backend) bool {
 	l := p.agentReport(b)
-	return l != nil && b.Recovery != nil && !b.Rebuild && !l.Rebuilt && !l.Marker && p.onRecordedHistory(b, l)
+	if l == nil || b.Recovery == nil {
+		return false
+	}
+	oldDataIntact := !b.Rebuild && !l.Rebuilt && !l.Marker
+	return oldDataIntact && p.onRecordedHistory(b, l)
 }
 
 // onRecordedHistory reports whether b is a working standby of this cluster whose WAL has not diverged from
 // the cluster's timeline history.
 func (p *pass) onRecordedHistory(b *cluster.Backend, l *cluster.Local) bool {
-	return l.Server == cluster.ServerStandby && l.SystemID == p.state.SystemID && !p.views[b.Name].down && p.state.Continues(l.Timeline, l.End, l.History)
+	return p.state.OwnStandby(l) && !p.views[b.Name].down && p.state.Continues(l.Timeline, l.End, l.History)
 }

@@ -27,13 +27,17 @@ func handleImpostors(p *pass) {
 		// Give the standby a new application_name only if the connection is certainly not its own. An
 		// unverified connection may be the real standby, which would adopt each new name.
 		b := p.state.Backend(found.Backend)
-		unreal := found.Certain || b != nil && b.Status == cluster.StatusDown
+		standbyDown := b != nil && b.Status == cluster.StatusDown
+		unrecorded := g.Suspended.IsZero()
+		newlySuspected := standbyDown && unrecorded
+		foreign := found.Certain || newlySuspected
 		named := slices.ContainsFunc(g.AcceptedNames(found.Backend), func(name string) bool { return strings.EqualFold(name, found.Name) })
 		c := cluster.Command{Kind: cluster.KindImpostor, Backend: found.Backend}
-		if named && unreal && p.state.Operation == nil && (found.Certain || g.Suspended.IsZero()) {
+		if named && foreign && p.state.Operation == nil {
 			c.Token = p.newToken()
 		}
-		if c.Known(&p.state) && (c.Token != "" || g.Suspended.IsZero()) {
+		changesState := c.Token != "" || unrecorded
+		if changesState && c.Known(&p.state) {
 			p.propose(c)
 		}
 	}
@@ -50,12 +54,14 @@ func (p *pass) confirmingImpostors() []cluster.Impostor {
 	if l == nil || l.Backend != b.Name {
 		return nil
 	}
-	lost := p.views[b.Name].down || p.state.Operation != nil && p.state.Operation.Kind == cluster.Failover
+	lost := p.views[b.Name].down || p.state.Operation.Is(cluster.Failover)
 	return slices.DeleteFunc(slices.Clone(l.Impostors), func(i cluster.Impostor) bool {
 		// The primary can be lost before its agent has finished verifying a connection. The standby's own
 		// reports then complete the verification.
 		verified := i.Awaited != 0 && p.in.Known.Streamed[i.Backend] >= i.Awaited
-		return !i.Confirmed || i.Pending && (!lost || verified)
+		unverifiable := lost && !verified
+		excused := i.Pending && !unverifiable
+		return !i.Confirmed || excused
 	})
 }
 
@@ -63,7 +69,8 @@ func (p *pass) confirmingImpostors() []cluster.Impostor {
 // replication client then cannot confirm commits under a standby's name by accident.
 func renameStandbys(p *pass) {
 	g, l := p.state.Guarantee, p.agentReport(p.state.Backend(p.state.Primary))
-	if p.state.Format < cluster.Release101 || p.state.Operation != nil || g == nil || l == nil || l.Server != cluster.ServerPrimary {
+	agentSetsNames := g != nil && l.ServerIs(cluster.ServerPrimary)
+	if p.state.Format < cluster.Release101 || p.state.Operation != nil || !agentSetsNames {
 		return
 	}
 	switch {

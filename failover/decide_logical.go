@@ -12,6 +12,7 @@ import (
 func manageLogicalSlots(p *pass) {
 	old, primary := cmp.Or(p.state.Logical, new(cluster.Logical)), p.state.UpPrimary()
 	l := p.agentReport(primary)
+	reportsSlots := l.ServerIs(cluster.ServerPrimary) && l.Logical != nil && l.Logical.Timeline == p.state.Timeline
 	switch {
 	case p.state.Format < cluster.Release110 || p.state.Operation.BarrierBegun():
 		return
@@ -23,7 +24,7 @@ func manageLogicalSlots(p *pass) {
 		}
 		p.propose(cluster.Command{Kind: cluster.KindLogical, Logical: next})
 		return
-	case !p.managed() || l == nil || l.Server != cluster.ServerPrimary || l.Logical == nil || l.Logical.Timeline != p.state.Timeline:
+	case !p.managed() || !reportsSlots:
 		return
 	case p.state.Logical == nil && len(l.Logical.Slots) == 0:
 		return
@@ -66,7 +67,11 @@ func (p *pass) reportedSlots(old *cluster.Logical, r *cluster.LogicalReport) *cl
 	}
 	for _, s := range old.Slots {
 		exists := slices.ContainsFunc(r.Slots, func(own cluster.SlotState) bool { return own.Name == s.Name })
-		if own := r.Valid(s.Name); own == nil && (exists || old.Unchecked) || own != nil && old.Copied && !own.Synced {
+		own := r.Valid(s.Name)
+		invalidated := own == nil && exists
+		missingOnNewPrimary := own == nil && old.Unchecked
+		recreated := own != nil && old.Copied && !own.Synced
+		if invalidated || missingOnNewPrimary || recreated {
 			next.Lose(cluster.LostSlot{Name: s.Name, Timeline: p.state.Timeline, Invalidated: !old.Unchecked})
 		}
 	}
@@ -77,8 +82,11 @@ func (p *pass) reportedSlots(old *cluster.Logical, r *cluster.LogicalReport) *cl
 func (p *pass) awaitedStandbys(old *cluster.Logical, primary *cluster.Local) []string {
 	listed := func(b *cluster.Backend) bool { return slices.Contains(old.Standbys, b.Name) }
 	streams := func(b *cluster.Backend) bool {
-		r := primary.Logical
-		return p.keepsWAL(primary, b) && (slices.Contains(r.Streaming, b.Name) || listed(b) && !slices.Contains(r.Gone, b.Name))
+		if !p.keepsWAL(primary, b) {
+			return false
+		}
+		brieflyAbsent := listed(b) && !slices.Contains(primary.Logical.Gone, b.Name)
+		return slices.Contains(primary.Logical.Streaming, b.Name) || brieflyAbsent
 	}
 	return p.chooseAwaited(p.state.Primary, streams, listed)
 }
@@ -107,8 +115,8 @@ func (p *pass) chooseAwaited(primary string, streams, listed func(*cluster.Backe
 // keepsWAL reports whether the WAL that is confirmed through the slot of b would be available to a failover. b may be
 // nil.
 func (p *pass) keepsWAL(primary *cluster.Local, b *cluster.Backend) bool {
-	return b != nil && !b.Rebuild && b.Recovery == nil && b.Status != cluster.StatusDetached &&
-		!slices.ContainsFunc(primary.Impostors, func(i cluster.Impostor) bool { return i.Backend == b.Name && !i.Pending })
+	posesAsIt := func(i cluster.Impostor) bool { return i.Backend == b.Name && !i.Pending }
+	return b.KeepsData() && b.Status != cluster.StatusDetached && !slices.ContainsFunc(primary.Impostors, posesAsIt)
 }
 
 // planSlots returns what the promotion of candidate does with the logical slots, or nil if there are none.
@@ -122,8 +130,7 @@ func (p *pass) planSlots(candidate string) *cluster.SlotPlan {
 		plan.Lose = record.LostNames(func(s cluster.LostSlot) bool { return s.Drop && record.Slot(s.Name).Name == "" })
 	}
 	for _, s := range record.Slots {
-		// The target of a switchover has all WAL.
-		if record.Mode == cluster.SlotsOff || candidate == o.Old || s.Protected && (o.Kind.Planned() || s.Held && p.hasConsumedWAL(candidate)) {
+		if p.slotSurvives(s, candidate) {
 			protects = protects || s.Protected
 		} else {
 			plan.Lose = append(plan.Lose, s.Name)
@@ -131,10 +138,24 @@ func (p *pass) planSlots(candidate string) *cluster.SlotPlan {
 	}
 	if protects {
 		plan.Standbys = p.chooseAwaited(candidate, func(b *cluster.Backend) bool {
-			return p.mayBecomePrimary(b) || b.Name == o.Old && o.Kind == cluster.Switchover
+			rejoins := b.Name == o.Old && o.Kind == cluster.Switchover
+			return p.mayBecomePrimary(b) || rejoins
 		}, func(b *cluster.Backend) bool { return record.Holds(b.Name) })
 	}
 	return plan
+}
+
+// slotSurvives reports whether the candidate of the current operation may keep its copy of a logical slot (S13).
+func (p *pass) slotSurvives(s cluster.LogicalSlot, candidate string) bool {
+	switch o := p.state.Operation; {
+	case p.state.Logical.Mode == cluster.SlotsOff || candidate == o.Old:
+		return true
+	case !s.Protected:
+		return false
+	case o.Kind.Planned(): // The target of a switchover has all WAL.
+		return true
+	}
+	return s.Held && p.hasConsumedWAL(candidate)
 }
 
 // hasConsumedWAL reports whether the named candidate of a failover has all WAL of one of Logical.Holders.
@@ -142,7 +163,8 @@ func (p *pass) hasConsumedWAL(name string) bool {
 	reported := p.detachedCandidates(p.state.Operation)
 	i := slices.IndexFunc(reported, func(c candidate) bool { return c.name == name })
 	return i >= 0 && slices.ContainsFunc(reported, func(h candidate) bool {
-		return p.state.Logical.Holds(h.name) && !h.rebuilding && !p.lostFlushedWAL(h) && h.timeline == reported[i].timeline && h.end <= reported[i].end
+		intactHolder := p.state.Logical.Holds(h.name) && !h.rebuilding && !p.lostFlushedWAL(h)
+		return intactHolder && reported[i].hasWALOf(h)
 	})
 }
 

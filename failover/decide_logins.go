@@ -39,9 +39,13 @@ func replaceRefusingPrimary(p *pass) {
 // to the primary b for disk_wait. The error must not be one of the monitor role alone, so the agent's login as a
 // superuser must get one too.
 func (p *pass) refusesLogins(b *cluster.Backend) bool {
+	ruleEnabled := p.managed() && p.state.Format >= cluster.Release120 && p.in.timers().DiskWait() != 0
+	if !ruleEnabled || b.Name != p.state.Primary || p.state.OnDisk(b.Name) {
+		return false
+	}
 	l := p.agentReport(b)
-	if b.Name != p.state.Primary || !p.managed() || p.state.Format < cluster.Release120 || p.in.timers().DiskWait() == 0 || p.state.OnDisk(b.Name) ||
-		l == nil || l.Server != cluster.ServerPrimary || !pgerrcode.IsSystemError(l.NewLogin) {
+	refusesAgent := l.ServerIs(cluster.ServerPrimary) && pgerrcode.IsSystemError(l.NewLogin)
+	if !refusesAgent {
 		return false
 	}
 	refused := false
@@ -51,12 +55,32 @@ func (p *pass) refusesLogins(b *cluster.Backend) bool {
 			continue
 		}
 		f := r.Outcome.Failing()
-		if refused = f != nil && f.Backend == b.Name && f.Timeline == p.state.Timeline && f.Step == cluster.StepLogin && !f.Hangs &&
-			f.Probed >= p.in.timers().DiskWait() && pgerrcode.IsSystemError(f.SQLState); !refused {
+		if refused = p.failsOn(f, b) && systemErrorAtLogin(f) && f.Probed >= p.in.timers().DiskWait(); !refused {
 			break
 		}
 	}
 	return refused
+}
+
+func systemErrorAtLogin(f *cluster.Failure) bool {
+	return f.Step == cluster.StepLogin && !f.Hangs && pgerrcode.IsSystemError(f.SQLState)
+}
+
+// acceptsLogins reports whether b has just accepted its agent's login, and refuses that of no member.
+func (p *pass) acceptsLogins(b *cluster.Backend, l *cluster.Local) bool {
+	refused := func(s *memberProbe) bool { return s.LoginRefused != "" }
+	return l.NewLogin == pgerrcode.SuccessfulCompletion && !slices.ContainsFunc(p.views[b.Name].probes, refused)
+}
+
+// canTakeOverAtOnce reports whether b is a healthy standby that keeps up with the primary. l may be nil.
+func (p *pass) canTakeOverAtOnce(b *cluster.Backend, l *cluster.Local) bool {
+	if p.state.UpStandby(b.Name) == nil || !p.mayPromote(b) {
+		return false
+	}
+	seen, ready := p.readyObservation(b)
+	healthy := ready && !p.unfitAsPrimary(b, l) && p.memberError(b.Name) == ""
+	keepsUp := seen.Streaming && seen.LagBytes <= maxLag && !l.Delayed
+	return healthy && keepsUp
 }
 
 // admittingStandby returns the best standby that accepts logins and could take over from old at once, or the reason
@@ -72,11 +96,7 @@ func (p *pass) admittingStandby(old *cluster.Backend) (string, *cause.Cause) {
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
 		l := p.agentReport(b)
-		seen, ready := p.readyObservation(b)
-		refuses := func(s *memberProbe) bool { return s.LoginRefused != "" }
-		if p.state.UpStandby(b.Name) == nil || !p.mayBecomePrimary(b) || !b.Preference.Promotable() || p.unfitAsPrimary(b, l) || p.memberError(b.Name) != "" ||
-			!ready || !seen.Streaming || seen.LagBytes > maxLag || l.Delayed ||
-			l.NewLogin != pgerrcode.SuccessfulCompletion || slices.ContainsFunc(p.views[b.Name].probes, refuses) {
+		if !p.canTakeOverAtOnce(b, l) || !p.acceptsLogins(b, l) {
 			continue
 		}
 		all = append(all, candidate{

@@ -20,7 +20,8 @@ func (c candidate) replaysLong() bool { return c.replayBacklog >= 512<<20/maxLag
 // It reports whether it has done so. The standby then wins the next comparison,
 // because it has as much WAL. If it does not get there in time, best is promoted, so no commit is given up.
 func (p *pass) beginLimitedCatchUp(best *candidate, reported []candidate, o *cluster.Operation) bool {
-	if best.target || p.acceptedStandby() != "" || p.state.Format < cluster.Release120 || !p.in.Known.Fetching.IsZero() {
+	fetchedOnce := !p.in.Known.Fetching.IsZero()
+	if p.operatorChose(best) || fetchedOnce || p.state.Format < cluster.Release120 {
 		return false
 	}
 	all, estimates := p.alternatives(reported, o.Old), p.state.Format >= cluster.Release130
@@ -41,10 +42,14 @@ func (p *pass) beginLimitedCatchUp(best *candidate, reported []candidate, o *clu
 	return true
 }
 
+// operatorChose reports whether an operator has named the best candidate, so that no preference may replace it.
+func (p *pass) operatorChose(best *candidate) bool { return best.target || p.acceptedStandby() != "" }
+
 // alternatives returns the candidates that may be preferred to the one with the most WAL.
 func (p *pass) alternatives(reported []candidate, old string) []candidate {
 	return slices.DeleteFunc(p.promotable(reported, old), func(c candidate) bool {
-		return c.unfit || c.rebuilding || p.lostFlushedWAL(c) || !p.state.Continues(c.timeline, c.end, c.history)
+		walIntact := !p.lostFlushedWAL(c) && p.state.Continues(c.timeline, c.end, c.history)
+		return c.unfit || c.rebuilding || !walIntact
 	})
 }
 

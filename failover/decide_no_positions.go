@@ -31,13 +31,15 @@ func byTimeline(step func(*pass)) func(*pass) {
 //     accepts no sessions or is a standby. A primary that was replaced earlier thus never returns by itself.
 func followOnlyWriter(p *pass) {
 	last := p.state.Backend(p.state.LastPrimary())
-	if last == nil || p.managed() || p.state.Operation != nil || !p.lacksPositions() {
+	onlyObserves := !p.managed() && p.state.Operation == nil
+	if last == nil || !onlyObserves || !p.lacksPositions() {
 		return
 	}
 	others := p.observedPrimaries(last.Name)
 	o, ready := p.readyObservation(last)
-	runs := ready && o.Role == cluster.RolePrimary && p.sameCluster(o) && last.Status != cluster.StatusDetached
-	gone := ready || o.StartsOrStops || last.Status == cluster.StatusDown || last.Status == cluster.StatusDetached
+	runs := ready && p.seenAsPrimary(o) && last.Status != cluster.StatusDetached
+	gone := ready || o.StartsOrStops || last.DownOrDetached()
+	standbyPromoted := len(others) == 1 && p.state.Backend(others[0].Backend).Role == cluster.RoleStandby
 	switch {
 	case len(others) > 1, runs && len(others) > 0:
 		why := &cause.Cause{Code: cause.SeveralPrimaries}
@@ -45,7 +47,7 @@ func followOnlyWriter(p *pass) {
 		p.wait("%s: %s", why, p.describeBackends())
 	case runs && p.state.Primary == "" && !slices.ContainsFunc(p.activeBackends(), p.inDoubt):
 		p.adoptOnlyWriter(o, "the former primary is back")
-	case len(others) == 1 && gone && p.followsPromotions() && p.state.Backend(others[0].Backend).Role == cluster.RoleStandby:
+	case standbyPromoted && gone && p.followsPromotions():
 		p.adoptOnlyWriter(others[0], "promoted outside of pgproxy")
 	}
 }

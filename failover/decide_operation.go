@@ -20,11 +20,18 @@ const stopOldWait = 300 * time.Millisecond
 // timeInPhase returns the time since the current failover or switchover last changed its phase or the standby
 // to promote. It returns 0 if either has changed during this call of Decide.
 func (p *pass) timeInPhase() time.Duration {
-	a, b := p.in.State.Operation, p.state.Operation
-	if a == nil || b == nil || a.ID != b.ID || a.Phase != b.Phase || a.Candidate != b.Candidate {
+	if !sameStep(p.in.State.Operation, p.state.Operation) {
 		return 0
 	}
 	return p.in.Now.Sub(p.in.Known.Phase)
+}
+
+// sameOperation reports whether a and b describe one operation. It returns false if either is nil.
+func sameOperation(a, b *cluster.Operation) bool { return a != nil && b != nil && a.ID == b.ID }
+
+// sameStep is like sameOperation, but also requires the same phase and candidate.
+func sameStep(a, b *cluster.Operation) bool {
+	return sameOperation(a, b) && a.Phase == b.Phase && a.Candidate == b.Candidate
 }
 
 // timeInStatus returns how long a backend has had its current status.
@@ -87,7 +94,7 @@ func finishDetachPhase(p *pass) {
 		case l == nil && p.awaitsAgentReport(b):
 			p.wait("failover: the agent of %s does not report", b.Name)
 			return
-		case l != nil && eligible(b, l) && !(l.Operation == o.ID && l.Detached) && p.expectedToReport(b, l):
+		case p.expectedToReport(b, l) && b.EligibleWith(l) && !l.DetachedFor(o):
 			p.wait("failover: %s has not reported its WAL position", b.Name)
 			return
 		}
@@ -115,8 +122,10 @@ func finishDetachPhase(p *pass) {
 		best = p.soonestOfEquals(best, reported, o.Old)
 		lag, missing := p.excessiveLag(*best, reported, old, !tried && p.canRestart(old))
 		lost := p.lostFor(old)
+		hadNoTimeToRestart := !tried && p.downBeforeOperation(old) < p.in.StartWait
+		deservesRestart := lost < p.in.StartWait || hadNoTimeToRestart
 		switch {
-		case lag != "" && p.canRestart(old) && (lost < p.in.StartWait || !tried && p.downBeforeOperation(old) < p.in.StartWait):
+		case lag != "" && p.canRestart(old) && deservesRestart:
 			p.endFor(cause.PrimaryCanRestart, old, cause.Quote(lag))
 		case lag != "" && lost < p.in.StartWait:
 			p.wait("failover: %s", lag)
@@ -137,11 +146,14 @@ func finishDetachPhase(p *pass) {
 // The argument late is true once the standbys have had detachWait to report.
 func (p *pass) waitForCandidate(old *cluster.Backend, late bool, why *cause.Cause) {
 	waited, tried := p.sinceRestartAllowed()
-	if seen, ok := p.readyObservation(old); ok && seen.Role == cluster.RolePrimary && seen.Timeline == p.state.Timeline && !p.state.Forsaken(old.Name) {
+	seen, ok := p.readyObservation(old)
+	isBack := ok && seen.Role == cluster.RolePrimary && seen.Timeline == p.state.Timeline
+	if isBack && !p.state.Forsaken(old.Name) {
 		p.endFor(cause.PrimaryIsBack, old, why)
 		return
 	}
-	if late && p.canRestart(old) && (!tried || waited >= p.in.StartWait) {
+	justTried := tried && waited < p.in.StartWait
+	if late && p.canRestart(old) && !justTried {
 		p.endFor(cause.PrimaryCanRestart, old, why)
 		return
 	}
@@ -156,8 +168,12 @@ func (p *pass) waitForCandidate(old *cluster.Backend, late bool, why *cause.Caus
 func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		if l := p.agentReport(b); l != nil && (eligible(b, l) || p.runsWithOldData(b)) && l.Operation == o.ID && l.Detached && l.SystemID == p.state.SystemID &&
-			b.Name != o.Candidate && !p.views[b.Name].down {
+		l := p.agentReport(b)
+		if !l.DetachedFor(o) || l.SystemID != p.state.SystemID {
+			continue
+		}
+		dataUsable := b.EligibleWith(l) || p.runsWithOldData(b)
+		if dataUsable && b.Name != o.Candidate && !p.views[b.Name].down {
 			seen, _ := p.readyObservation(b)
 			all = append(all, candidate{
 				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replayBacklog: seen.LagBytes / maxLag, order: i, rebuilding: b.Recovery != nil,
@@ -169,35 +185,28 @@ func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 	return all
 }
 
-// eligible reports whether a server's status allows its promotion: it is not detached, does not need a
-// rebuild, is not being rebuilt, and has no unfinished rewind or replay of a restored backup.
-func eligible(b *cluster.Backend, l *cluster.Local) bool {
-	return !b.Rebuild && b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering && !l.Marker && !l.Replaying
-}
-
 // mayStillWrite reports whether the agent of the lost primary is reporting and has not stopped the server
 // yet. The agent stops the server to protect clients that bypass pgproxy. The failover is safe even if the
 // server keeps running.
 func (p *pass) mayStillWrite(old *cluster.Backend) bool {
-	l := p.agentReport(old)
-	return l != nil && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerHung || l.Server == cluster.ServerBusy)
+	return p.agentReport(old).ServerIs(cluster.ServerPrimary, cluster.ServerHung, cluster.ServerBusy)
 }
 
 // awaitsAgentReport reports whether a failover should wait for the agent of a working standby that has no
 // current report. A new leader waits for the agent's first report. With synchronous replication any leader
 // waits, because the standby may have confirmed a commit before the State listed it as synchronous.
 func (p *pass) awaitsAgentReport(b *cluster.Backend) bool {
-	if b.Agent == "" || b.Rebuild || b.Status != cluster.StatusUp || p.views[b.Name].down {
+	works := !b.Rebuild && b.Status == cluster.StatusUp && !p.views[b.Name].down
+	if b.Agent == "" || !works {
 		return false
 	}
-	_, reported := p.in.Reports[b.Agent]
-	return !reported && p.in.present(b.Agent) || p.state.Sync.Method != cluster.SyncNone
+	return p.in.awaitsFirstReport(b.Agent) || p.state.Sync.Method != cluster.SyncNone
 }
 
 // expectedToReport reports whether a failover can expect b to report its final WAL position, because b is a
-// working standby of this cluster.
+// working standby of this cluster. l may be nil.
 func (p *pass) expectedToReport(b *cluster.Backend, l *cluster.Local) bool {
-	return l.Server == cluster.ServerStandby && !p.views[b.Name].down && l.SystemID == p.state.SystemID
+	return p.state.OwnStandby(l) && !p.views[b.Name].down
 }
 
 // adoptPromotedCandidate records the standby that is being promoted as the new primary, once its promotion
@@ -209,14 +218,16 @@ func adoptPromotedCandidate(p *pass) {
 	}
 	b := p.state.Backend(o.Candidate)
 	l := p.agentReport(b)
-	if l != nil && l.Operation == o.ID && l.Promoted && (l.Timeline > p.state.Timeline || p.state.Shares(o.Old, b.Name)) {
+	newTimeline := l != nil && l.Timeline > p.state.Timeline
+	succeedsOld := newTimeline || p.state.Shares(o.Old, b.Name)
+	if l.ReportsOn(o) && l.Promoted && succeedsOld {
 		p.propose(cluster.Command{
 			Kind: cluster.KindAdoptPrimary, Backend: b.Name, Timeline: l.Timeline, SystemID: p.state.SystemID,
 			History: l.History, Reason: o.Kind.String(),
 		})
 		return
 	}
-	if l != nil && b.Name == o.Old && l.Server == cluster.ServerPrimary && l.Timeline == p.state.Timeline {
+	if b.Name == o.Old && l.IsPrimaryOn(p.state.Timeline) {
 		p.propose(cluster.Command{
 			Kind: cluster.KindAdoptPrimary, Backend: b.Name, Timeline: l.Timeline, SystemID: p.state.SystemID,
 			Reason: "it was a standby for a moment and is the primary again",
@@ -225,7 +236,9 @@ func adoptPromotedCandidate(p *pass) {
 	}
 	// The agent may have died right after it promoted the server. Without its report, rely on the members'
 	// probes.
-	if seen, ok := p.readyObservation(b); l == nil && ok && seen.Role == cluster.RolePrimary && p.sameCluster(seen) && seen.Timeline > p.state.Timeline {
+	seen, ok := p.readyObservation(b)
+	seenPromoted := ok && p.seenAsPrimary(seen) && seen.Timeline > p.state.Timeline
+	if l == nil && seenPromoted {
 		p.adopt(seen, o.Kind.String()+", its agent does not report")
 		return
 	}
@@ -247,9 +260,9 @@ func abandonFailedCandidate(p *pass) {
 	l := p.agentReport(b)
 	why, slow := "", false
 	switch {
-	case l != nil && l.Operation == o.ID && l.Promoted:
+	case l.ReportsOn(o) && l.Promoted:
 		return
-	case l != nil && l.Operation == o.ID && l.Failed != "":
+	case l.ReportsOn(o) && l.Failed != "":
 		why = l.Failed
 	case p.views[b.Name].down:
 		why = "it is lost"
@@ -264,13 +277,17 @@ func abandonFailedCandidate(p *pass) {
 	}
 	for i := range p.state.Backends {
 		other := &p.state.Backends[i]
+		if other.Name == b.Name || other.Name == o.Old {
+			continue
+		}
 		allowed := other.Preference.Promotable() || other.Name == p.acceptedStandby()
-		if other.Name != b.Name && other.Name != o.Old && allowed && p.mayBecomePrimary(other) && p.canReplaceCandidate(o, other, slow) {
+		if allowed && p.mayBecomePrimary(other) && p.canReplaceCandidate(o, other, slow) {
 			p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why})
 			return
 		}
 	}
-	if (!slow || o.Kind.Planned()) && p.timeInPhase() >= p.in.StopWait && p.oldPrimaryCanReturn(o) {
+	awaitsReplay := slow && !o.Kind.Planned()
+	if !awaitsReplay && p.timeInPhase() >= p.in.StopWait && p.oldPrimaryCanReturn(o) {
 		p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why + "; " + o.Old + " can come back"})
 		return
 	}
@@ -295,16 +312,21 @@ func abandonFailedCandidate(p *pass) {
 func (p *pass) canReplaceCandidate(o *cluster.Operation, other *cluster.Backend, slow bool) bool {
 	best, _ := p.choose(p.detachedCandidates(o), o.Old)
 	end := p.knownWALEnd(o.Candidate)
+	hasAsMuchWAL := end > 0 && p.agentReport(other).End >= end
+	oldCanRestart := p.canRestart(p.state.Backend(o.Old))
 	switch {
 	case slow:
 		return best != nil && end > 0 && best.end >= end
 	case o.Kind == cluster.MajorUpgrade:
-		return end > 0 && p.agentReport(other).End >= end || other.Name == p.acceptedStandby()
+		return hasAsMuchWAL || other.Name == p.acceptedStandby()
 	case p.state.Sync.Method == cluster.SyncNone:
-		return end <= p.agentReport(other).End+maxLag || o.Kind == cluster.Switchover && p.canRestart(p.state.Backend(o.Old)) ||
-			p.lostFor(p.state.Backend(o.Candidate)) >= p.in.StartWait
+		farBehind := end > p.agentReport(other).End+maxLag
+		canSwitchBack := o.Kind == cluster.Switchover && oldCanRestart
+		waitedEnough := p.lostFor(p.state.Backend(o.Candidate)) >= p.in.StartWait
+		return !farBehind || canSwitchBack || waitedEnough
 	}
-	return best != nil || o.Kind == cluster.Switchover && end > 0 && p.agentReport(other).End >= end || p.canRestart(p.state.Backend(o.Old))
+	hasFinalWAL := o.Kind == cluster.Switchover && hasAsMuchWAL
+	return best != nil || hasFinalWAL || oldCanRestart
 }
 
 // oldPrimaryCanReturn reports whether the old primary is running as a standby or can be restarted. It still

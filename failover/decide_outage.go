@@ -37,9 +37,16 @@ func recordOutageStart(p *pass) {
 	}
 	if g, found := p.gapWithoutLeader(); found {
 		p.proposeOutage(g)
-	} else if g, failing, _ := p.writeStatus(); failing && p.in.Now.Sub(g.began) >= timing.OutageAfter && (!g.silent || p.in.Now.Sub(g.began) >= p.patience()) {
+	} else if g, failing, _ := p.writeStatus(); failing && p.isOutage(g) {
 		p.proposeOutage(g)
 	}
+}
+
+// isOutage reports whether writes have failed for long enough to record an outage.
+func (p *pass) isOutage(g writeGap) bool {
+	lasted := p.in.Now.Sub(g.began)
+	tolerated := g.silent && lasted < p.patience()
+	return lasted >= timing.OutageAfter && !tolerated
 }
 
 // updateOutage keeps the cause of an outage up to date, and ends the outage when writeStatus shows that
@@ -114,7 +121,8 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 		}
 		// A virtual IP without a holder is no failure if a member is fit to hold it, because a later step of
 		// Decide assigns it.
-		if why != nil && (a.Holder != "" || p.fittest(a.Address) == "") {
+		aboutToBeAssigned := a.Holder == "" && p.fittest(a.Address) != ""
+		if why != nil && !aboutToBeAssigned {
 			since = later(since, p.in.Since)
 			return writeGap{
 				worked: since, began: since, cause: &cause.Cause{Code: cause.AddressUnavailable, Address: a.Address, Inner: why},
@@ -143,8 +151,8 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 // The function needs reports from a majority, because any majority includes a member of the previous leader's
 // majority. Witnesses do not count, because they do not observe writes.
 func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
-	n := len(p.state.Changes)
-	recorded := n > 0 && p.state.Changes[n-1].Outage && !p.state.Changes[n-1].At.Before(p.in.Since) && !p.state.Changes[n-1].At.After(p.in.Now)
+	ended, ok := p.state.LastOutageEnd(p.in.Now)
+	recorded := ok && !ended.Before(p.in.Since)
 	if recorded || p.in.Now.Sub(p.in.Since) >= lookbackWindow {
 		return writeGap{}, false
 	}
@@ -154,7 +162,9 @@ func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
 		case r.Witness:
 		case p.awakeFor(r.Member) <= p.in.Now.Sub(p.in.Since): // the member has kept its clients
 			return writeGap{}, false
-		case o == nil || o.Failure == nil || o.Failure.Ended > 0 && r.At.Add(-o.Failure.Ended).Before(p.in.Since):
+		case o == nil || o.Failure == nil:
+			return writeGap{}, false
+		case o.Failure.Ended > 0 && r.At.Add(-o.Failure.Ended).Before(p.in.Since): // writes resumed before the election
 			return writeGap{}, false
 		default:
 			heard++
@@ -200,10 +210,16 @@ func (p *pass) causeOf(member string, f *cluster.Failure) *cause.Cause {
 		return &cause.Cause{Code: cause.PrimaryCannotWrite, Primary: primary.Name, Inner: storageCause(l, f)}
 	case l.ReadOnly && !f.Hangs:
 		return &cause.Cause{Code: cause.ReadOnly}
-	case f.Step == cluster.StepCommit && f.Hangs && l.Server == cluster.ServerPrimary && l.End >= f.LSN && p.commitsWait():
+	case hangsAfterFlush(l, f) && p.commitsWait():
 		return &cause.Cause{Code: cause.CommitsWait}
 	}
 	return p.precedingOperation(member, f)
+}
+
+// hangsAfterFlush reports whether the commit of a write probe hangs although the primary has flushed its WAL.
+func hangsAfterFlush(l *cluster.Local, f *cluster.Failure) bool {
+	flushed := l.Server == cluster.ServerPrimary && l.End >= f.LSN
+	return f.Step == cluster.StepCommit && f.Hangs && flushed
 }
 
 // precedingOperation returns a cause that names the last failover or switchover if the member's failure began
@@ -211,7 +227,9 @@ func (p *pass) causeOf(member string, f *cluster.Failure) *cause.Cause {
 // returns nil if the primary has refused a write probe with a SQLSTATE, which says more.
 func (p *pass) precedingOperation(member string, f *cluster.Failure) *cause.Cause {
 	last, began := p.state.LastChange(), p.in.Reports[member].At.Add(-f.Began)
-	if last == nil || last.Kind == cluster.OperationUnknown || last.At.Before(began) || f.Step.Probed() && f.SQLState != "" {
+	overlapsOperation := last != nil && last.Kind != cluster.OperationUnknown && !last.At.Before(began)
+	refused := f.Step.Probed() && f.SQLState != ""
+	if !overlapsOperation || refused {
 		return nil
 	}
 	return &cause.Cause{Code: cause.AfterOperation, Operation: last.Kind.String()}

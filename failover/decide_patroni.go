@@ -32,7 +32,8 @@ func (p *pass) patroniView() (v patroniView) {
 		if name := r.Patroni.Leader; name != "" && !slices.Contains(v.leaders, name) {
 			v.leaders = append(v.leaders, name)
 		}
-		if len(r.Patroni.Members) > 0 && (v.list == nil || r.At.Add(-r.Patroni.ListAge).After(newest.At.Add(-v.list.ListAge))) {
+		newerList := v.list == nil || r.At.Add(-r.Patroni.ListAge).After(newest.At.Add(-v.list.ListAge))
+		if len(r.Patroni.Members) > 0 && newerList {
 			v.list, newest = r.Patroni, r
 		}
 	}
@@ -134,9 +135,11 @@ func (p *pass) patroniBackends() []cluster.Spec {
 		for _, b := range p.state.Backends { // keep the order, because pgpool-II's commands number the servers
 			i := slices.IndexFunc(v.list.Members, func(m cluster.PatroniMember) bool { return m.Name == b.Name })
 			replaced := cluster.PatroniMemberOf(v.list.Members, b.Spec()) >= 0
+			listIncomplete := v.paused || !v.known
+			stays := listIncomplete || b.Name == p.state.LastPrimary() || b.Status == cluster.StatusDetached
 			if i >= 0 {
 				all = append(all, v.list.Members[i].Spec())
-			} else if !replaced && (v.paused || !v.known || b.Name == p.state.LastPrimary() || b.Status == cluster.StatusDetached) {
+			} else if !replaced && stays {
 				all = append(all, b.Spec())
 			}
 		}

@@ -22,7 +22,8 @@ const (
 // primary, the target of a switchover or the server of a takeover, because an operator has chosen them.
 func (p *pass) promotable(reported []candidate, old string) []candidate {
 	return slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool {
-		return !c.preference.Promotable() && !c.target && c.name != old && !p.tookOverFrom(c.name, old)
+		chosenByOperator := c.target || c.name == old || p.tookOverFrom(c.name, old)
+		return !c.preference.Promotable() && !chosenByOperator
 	})
 }
 
@@ -66,15 +67,17 @@ func (p *pass) awaitedCatchUp(o *cluster.Operation) *cluster.CatchUp {
 		return nil
 	}
 	b, source := p.state.Backend(c.Backend), p.state.Backend(c.Source)
-	works := func(b *cluster.Backend) bool { return p.mayBecomePrimary(b) || p.runsWithOldData(b) }
-	if l := p.agentReport(b); works(b) && l.Operation == o.ID && l.Detached && c.ReachedBy(l.Timeline, l.End) {
+	receives := p.mayBeCandidate(b)
+	if l := p.agentReport(b); receives && l.DetachedFor(o) && c.ReachedBy(l.Timeline, l.End) {
 		return nil
 	}
 	// The source needs no agent to send its WAL.
 	sends := !p.views[source.Name].down && source.Status != cluster.StatusDetached && !source.Rebuild
 	overdue, began := p.fetchOverdue()
 	expired := c.Limited && began && overdue >= 0
-	if works(b) && sends && !expired && p.acceptedStandby() == "" && (!c.Optional || p.timeInPhase() < optionalCatchUpWait) {
+	dispensable := c.Optional && p.timeInPhase() >= optionalCatchUpWait
+	wanted := !expired && !dispensable && p.acceptedStandby() == ""
+	if receives && sends && wanted {
 		return c
 	}
 	p.propose(cluster.Command{Kind: cluster.KindCatchUp})
@@ -99,6 +102,8 @@ func describeCatchUp(c *cluster.CatchUp) *cause.Cause {
 // the time moved, which is on the clock of the leader at that time.
 func (p *pass) settled(b *cluster.Backend, moved time.Time) bool {
 	o, ok := p.readyObservation(b)
-	return ok && o.LagBytes < maxLag && p.state.Operation == nil && b.Status == cluster.StatusUp && p.timeInStatus(b) >= preferredWait &&
-		p.in.Now.Sub(moved).Abs() >= preferredWait
+	keepsUp := ok && o.LagBytes < maxLag
+	steadilyUp := b.Status == cluster.StatusUp && p.timeInStatus(b) >= preferredWait
+	roleAtRest := p.state.Operation == nil && p.in.Now.Sub(moved).Abs() >= preferredWait
+	return keepsUp && steadilyUp && roleAtRest
 }

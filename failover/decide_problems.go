@@ -41,12 +41,15 @@ func updateProblems(p *pass) {
 		}
 		for _, f := range found {
 			known := slices.IndexFunc(p.state.Problems, f.Same)
-			seen := b.Status == cluster.StatusUp || b.Status == cluster.StatusWaiting && f.Kind == cluster.ProblemLoginRefused
-			if seen && (known < 0 || p.detailChanged(f, p.state.Problems[known])) {
+			explainsWait := b.Status == cluster.StatusWaiting && f.Kind == cluster.ProblemLoginRefused
+			if b.Status != cluster.StatusUp && !explainsWait {
+				continue
+			}
+			if known < 0 || p.detailChanged(f, p.state.Problems[known]) {
 				p.proposeProblem(f, false)
 			}
 		}
-		if v := p.views[b.Name]; !v.probed || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.whyUnusable(b) != nil || p.refusesLogins(b) {
+		if !p.seenWorking(b) {
 			continue
 		}
 		// An agent checks nothing while its server starts. Reports.HaveAllCommits needs the problems from before the crash.
@@ -54,11 +57,21 @@ func updateProblems(p *pass) {
 			continue
 		}
 		for _, known := range p.state.Problems {
-			if known.Backend == b.Name && known.Kind != cluster.ProblemNotAdopted && !slices.ContainsFunc(found, known.Same) && p.absentFor(known) >= clearDelayFor(known.Kind) {
+			if known.Backend != b.Name || known.Kind == cluster.ProblemNotAdopted {
+				continue
+			}
+			if !slices.ContainsFunc(found, known.Same) && p.absentFor(known) >= clearDelayFor(known.Kind) {
 				p.proposeProblem(known, true)
 			}
 		}
 	}
+}
+
+// seenWorking reports whether b has been probed and matches no row of the table of evidence (S4).
+func (p *pass) seenWorking(b *cluster.Backend) bool {
+	v := p.views[b.Name]
+	alive := v.probed && !v.finding.down() && b.Status != cluster.StatusDown
+	return alive && !p.cannotServeWrites(b) && !p.refusesLogins(b)
 }
 
 // detailChanged reports whether the description of a recorded problem has changed and should be updated in
@@ -66,7 +79,8 @@ func updateProblems(p *pass) {
 // other problems change constantly.
 func (p *pass) detailChanged(now, before cluster.Problem) bool {
 	l := p.agentReport(p.state.Backend(now.Backend))
-	lasts := now.Kind == cluster.ProblemNoReaders || l != nil && slices.Contains(l.Known(), now)
+	fromAgent := l != nil && slices.Contains(l.Known(), now)
+	lasts := now.Kind == cluster.ProblemNoReaders || fromAgent
 	return p.state.Format >= cluster.Release100 && lasts && now.Detail != before.Detail
 }
 
@@ -203,12 +217,15 @@ func (p *pass) stalledFor(b *cluster.Backend) time.Duration {
 func (p *pass) notStreaming(b *cluster.Backend) bool {
 	known := p.in.Known.Idle[b.Name]
 	end, idle := p.idleStandby(b)
+	if !idle {
+		return false
+	}
 	if slices.ContainsFunc(p.state.Problems, cluster.Problem{Kind: cluster.ProblemNotStreaming, Backend: b.Name}.Same) {
 		// The problem continues as long as the standby's WAL does not grow. A new leader has no earlier
 		// position to compare with, so it assumes that the problem continues.
-		return idle && (known.Since.IsZero() || end == known.End)
+		return known.Since.IsZero() || end == known.End
 	}
-	return idle && !known.Since.IsZero() && end == known.End && p.in.Now.Sub(known.Since) >= streamWait
+	return !known.Since.IsZero() && end == known.End && p.in.Now.Sub(known.Since) >= streamWait
 }
 
 // idleStandby reports whether b is a standby that is up but does not stream from a working primary, and
@@ -216,12 +233,12 @@ func (p *pass) notStreaming(b *cluster.Backend) bool {
 // another server.
 func (p *pass) idleStandby(b *cluster.Backend) (end cluster.LSN, idle bool) {
 	primary := p.state.Backend(p.state.Primary)
-	if primary == nil || primary.Status != cluster.StatusUp || p.state.Operation != nil || b.Status != cluster.StatusUp {
+	if !primary.Up() || p.state.Operation != nil || b.Status != cluster.StatusUp {
 		return 0, false
 	}
 	o, ok := p.readyObservation(b)
 	switch {
-	case !ok || o.Role != cluster.RoleStandby || o.Streaming && o.Timeline == p.state.Timeline:
+	case !ok || o.Role != cluster.RoleStandby || streamsOn(o, p.state.Timeline):
 		return 0, false
 	case o.Streaming:
 		return 0, true
@@ -239,7 +256,11 @@ func reportBlockedFailover(p *pass) {
 		}
 	}
 	old := p.state.Backend(p.state.Primary)
-	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) && p.whyUnusable(old) == nil || p.timeInStatus(old) < detachWait {
+	if old == nil || !p.mayIntervene() {
+		return
+	}
+	lost := old.Status == cluster.StatusDown || p.cannotServeWrites(old)
+	if !lost || p.timeInStatus(old) < detachWait {
 		return
 	}
 	if why := p.whyNoFailover(old); why != nil {

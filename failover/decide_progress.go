@@ -15,8 +15,10 @@ const recoveryWait = 5 * time.Second
 // awaitsReport reports whether the agent of a server is merely silent, or has yet to report to a new leader.
 func (p *pass) awaitsReport(backend string) bool {
 	member := p.state.Backend(backend).Agent
-	_, reported := p.in.Reports[member]
-	return p.silent(member) || !reported && member != "" && p.in.present(member)
+	if p.silent(member) {
+		return true
+	}
+	return member != "" && p.in.awaitsFirstReport(member)
 }
 
 // withoutProgress returns how much of a wait for a server has passed since its work last advanced.
@@ -24,7 +26,7 @@ func (p *pass) withoutProgress(backend string, waited time.Duration) time.Durati
 	switch r := p.in.Reports[p.state.Backend(backend).Agent]; {
 	case p.awaitsReport(backend):
 		return 0
-	case r.Local == nil, !r.Local.Clean && (r.Local.Server == cluster.ServerStopped || r.Local.Server == cluster.ServerBusy):
+	case r.Local == nil, r.Local.Crashed():
 		// A crash has undone the progress.
 	case r.Local.Work.Idle > 0:
 		return min(waited, r.Local.Work.Idle+p.in.Now.Sub(r.At))
@@ -41,7 +43,8 @@ func (p *pass) stopOverdue(o *cluster.Operation) bool {
 // detachesSlowly reports whether a standby is replaying, and may need longer than detachWait. PostgreSQL stops the WAL
 // receiver only between two records. l may be nil.
 func (p *pass) detachesSlowly(l *cluster.Local) bool {
-	return l != nil && l.Work.Kind == cluster.WorkReplay && l.Work.Idle < detachWait && p.timeInPhase() < p.in.PromoteWait
+	replayAdvances := l != nil && l.Work.Kind == cluster.WorkReplay && l.Work.Idle < detachWait
+	return replayAdvances && p.timeInPhase() < p.in.PromoteWait
 }
 
 // soonerStandby returns the standby that would accept writes clearly sooner than best if it had as much WAL, or nil if there
@@ -52,7 +55,10 @@ func soonerStandby(best candidate, others []candidate) *candidate {
 		tooLate := !c.hasWALOf(best) && c.replay >= matchWait/2
 		// An assumed rate must not outweigh a larger backlog.
 		doubtful := !c.replays && c.replayBacklog > best.replayBacklog
-		return best.replay-c.replay < cluster.LongReplay || tooLate || doubtful || c.mismatches > best.mismatches || c.copies < best.copies || best.near && !c.near
+		clearlySooner := best.replay-c.replay >= cluster.LongReplay && !tooLate && !doubtful
+		leavesSite := best.near && !c.near
+		ranksLower := c.mismatches > best.mismatches || c.copies < best.copies || leavesSite
+		return !clearlySooner || ranksLower
 	})
 	if len(others) == 0 {
 		return nil
@@ -68,7 +74,7 @@ func (c candidate) hasWALOf(other candidate) bool {
 
 // soonestOfEquals returns best, or a standby that has as much WAL and would accept writes clearly sooner.
 func (p *pass) soonestOfEquals(best *candidate, reported []candidate, old string) *candidate {
-	if best.target || p.acceptedStandby() != "" || p.state.Format < cluster.Release130 { // earlier agents report no estimate
+	if p.operatorChose(best) || p.state.Format < cluster.Release130 { // earlier agents report no estimate
 		return best
 	}
 	equals := slices.DeleteFunc(p.alternatives(reported, old), func(c candidate) bool { return !c.hasWALOf(*best) })
@@ -96,19 +102,25 @@ func replaceRecoveringPrimary(p *pass) {
 	_, recovered := p.readyObservation(old)
 	_, givenUp := p.sinceRestartAllowed() // another attempt would only make the recovery start again
 	afterPowerFailure := p.allStartedRecently() && p.in.Known.PrimaryServer == ServerIdentity{}
-	if p.agentReport(old) == nil || recovered || givenUp || afterPowerFailure || !reports.HaveAllCommits(&p.state) || p.whyNoFailover(old) != nil {
+	stillRecovers := p.agentReport(old) != nil && !recovered
+	if !stillRecovers || givenUp || afterPowerFailure {
+		return
+	}
+	if !reports.HaveAllCommits(&p.state) || p.whyNoFailover(old) != nil {
 		return
 	}
 	ready := false
 	for _, b := range p.activeBackends() {
-		if !b.Preference.Promotable() || !p.mayBecomePrimary(b) {
+		if !p.mayPromote(b) {
 			continue
 		}
 		own := p.agentReport(b)
 		if len(reports.SlotsLostBy(&p.state, own)) > 0 { // a matching host or a site may outweigh the copies
 			return
 		}
-		ready = ready || own.ReplayTime < cluster.LongReplay && !p.unfitAsPrimary(b, own)
+		if own.ReplayTime < cluster.LongReplay && !p.unfitAsPrimary(b, own) {
+			ready = true
+		}
 	}
 	if ready {
 		p.propose(cluster.Command{

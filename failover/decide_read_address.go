@@ -24,11 +24,7 @@ type readHolder struct {
 }
 
 // standby reports whether the server on the member's host is a standby that is up.
-func (r *readHolder) standby() bool { return r.server != nil && inUseAsStandby(*r.server) }
-
-func inUseAsStandby(b cluster.Backend) bool {
-	return b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby
-}
+func (r *readHolder) standby() bool { return r.server != nil && r.server.InUseAsStandby() }
 
 // readHolders returns the members that may hold the given virtual IP for reads, best first. The result is
 // empty if the virtual IP is not for reads.
@@ -37,13 +33,18 @@ func (p *pass) readHolders(address string) []readHolder {
 	for _, m := range p.members() {
 		links := p.in.Reports[m].Links
 		i := slices.IndexFunc(links, func(l cluster.Link) bool { return l.Address == address && l.Reads != nil })
-		if i < 0 || p.whyUnfit(m, address) != "" || p.missesPrimary(m) && p.state.Address(address).Holder != m {
+		if i < 0 || p.whyUnfit(m, address) != "" {
+			continue
+		}
+		newHolder := p.state.Address(address).Holder != m
+		if newHolder && p.missesPrimary(m) {
 			continue
 		}
 		r := readHolder{member: m, reads: links[i].Reads}
 		if j := slices.IndexFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Agent == m }); j >= 0 {
 			r.server = &p.state.Backends[j]
-			r.stalled = p.state.Address(address).Holder != m && (p.stalled(r.server) || !p.reached(r.server))
+			responsive := !p.stalled(r.server) && p.reached(r.server)
+			r.stalled = newHolder && !responsive
 		}
 		all = append(all, r)
 	}
@@ -66,6 +67,7 @@ func (p *pass) readPriority(r *readHolder) int {
 // a synchronous standby, a host with another standby, a host without a server, and the host of the primary.
 // It returns unfitReader if the member must not hold the virtual IP, for example because its standby lags.
 func (p *pass) readRank(r *readHolder) int {
+	canUsePrimary := r.server == nil || p.hostsPrimary(r)
 	switch {
 	case r.standby() && r.stalled:
 		return unfitReader
@@ -73,16 +75,21 @@ func (p *pass) readRank(r *readHolder) int {
 		return 0
 	case r.standby() && r.reads.Late == 0:
 		return 1
-	case r.server == nil && slices.ContainsFunc(p.state.Backends, inUseAsStandby):
+	case r.server == nil && slices.ContainsFunc(p.state.Backends, func(b cluster.Backend) bool { return b.InUseAsStandby() }):
 		// This member has no local server, but can forward the sessions to a standby on another host.
 		return 2
-	case !r.reads.StandbysOnly && (r.server == nil || r.server.Name == p.state.Primary):
+	case canUsePrimary && !r.reads.StandbysOnly:
 		return 3
 	}
 	return unfitReader
 }
 
 const unfitReader = 4
+
+// hostsPrimary reports whether the server on the member's host is the primary.
+func (p *pass) hostsPrimary(r *readHolder) bool {
+	return r.server != nil && r.server.Name == p.state.Primary
+}
 
 // isReadAddress reports whether address is a virtual IP for reads.
 func (p *pass) isReadAddress(address string) bool {
@@ -119,20 +126,16 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 		// them.
 		return
 	case all[i].standby() && all[i].reads.Late == 0:
-		if p.readPriority(best) <= p.readPriority(&all[i]) || !best.reads.Near || !p.settled(best.server, a.Since) ||
-			p.in.Reports[best.member].Up < preferredWait {
+		if p.readPriority(best) <= p.readPriority(&all[i]) || !p.settledReader(best, a.Since) {
 			return
 		}
 		why = best.server.Name + " has a higher failover_priority"
-	case all[i].reads.Promoted && all[i].server != nil && all[i].server.Name == p.state.Primary && (best != nil || !all[i].reads.StandbysOnly):
+	case p.keepsAfterPromotion(&all[i], best):
 		// The holder's standby has been promoted but still has sessions from before. Moving the virtual IP
 		// would end them.
 		return
 	case all[i].standby():
-		// The holder's standby is lagging. After laggingWait, move the virtual IP to a standby that is well
-		// within balance.max_lag. If a majority cannot reach the lagging standby, even a host without a
-		// standby is better.
-		if all[i].reads.Late < laggingWait || best == nil || best.standby() && !best.reads.Near || !best.standby() && p.reached(all[i].server) {
+		if all[i].reads.Late < laggingWait || !p.betterThanLagging(best, &all[i]) {
 			return
 		}
 		why = fmt.Sprintf("%s has exceeded balance.max_lag for %v", all[i].server.Name, all[i].reads.Late.Truncate(time.Second))
@@ -153,4 +156,29 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 	if next != a.Holder {
 		p.propose(cluster.Command{Kind: cluster.KindHold, Address: a.Address, Member: next, Reason: why})
 	}
+}
+
+// settledReader reports whether a virtual IP for reads that last moved at the given time may move to r only because of
+// its failover_priority.
+func (p *pass) settledReader(r *readHolder, moved time.Time) bool {
+	return r.reads.Near && p.settled(r.server, moved) && p.in.Reports[r.member].Up >= preferredWait
+}
+
+// keepsAfterPromotion reports whether a holder whose standby was promoted keeps the virtual IP for its earlier sessions.
+// best may be nil.
+func (p *pass) keepsAfterPromotion(holder, best *readHolder) bool {
+	mustUnassign := best == nil && holder.reads.StandbysOnly
+	return holder.reads.Promoted && p.hostsPrimary(holder) && !mustUnassign
+}
+
+// betterThanLagging reports whether best has a standby that is well within balance.max_lag. If a majority cannot reach the
+// holder's lagging standby, even a host without a standby is better. best may be nil.
+func (p *pass) betterThanLagging(best, holder *readHolder) bool {
+	switch {
+	case best == nil:
+		return false
+	case best.standby():
+		return best.reads.Near
+	}
+	return !p.reached(holder.server)
 }

@@ -6,7 +6,7 @@ import "github.com/pgproxy/pgproxy/internal/cluster"
 // whose agent is reporting, or whose agent asks for one. It waits until the primary is up and no failover or switchover is in progress.
 func beginRebuilds(p *pass) {
 	primary := p.state.Backend(p.state.Primary)
-	if !p.managed() || p.state.Operation != nil || primary == nil || primary.Status != cluster.StatusUp {
+	if !p.mayIntervene() || !primary.Up() {
 		return
 	}
 	for _, b := range p.activeBackends() {
@@ -25,8 +25,10 @@ func beginRebuilds(p *pass) {
 func recordTimelineHistory(p *pass) {
 	b := p.state.Backend(p.state.Primary)
 	l := p.agentReport(b)
-	if l == nil || len(p.state.History) > 0 || len(l.History) == 0 || p.state.Operation != nil ||
-		l.Server != cluster.ServerPrimary || l.Timeline != p.state.Timeline || b.Status != cluster.StatusUp {
+	if len(p.state.History) > 0 || p.state.Operation != nil {
+		return
+	}
+	if !l.IsPrimaryOn(p.state.Timeline) || len(l.History) == 0 || b.Status != cluster.StatusUp {
 		return
 	}
 	p.propose(cluster.Command{
@@ -43,6 +45,8 @@ func finishRebuilds(p *pass) {
 			continue
 		}
 		o, ok := p.readyObservation(b)
+		dataComplete := l.Rebuilt && !l.Replaying
+		streams := ok && p.seenAsStandby(o) && o.Streaming
 		switch {
 		case l.WantsRebuild != "":
 			if !b.Recovery.FromPrimary && p.state.Primary != "" {
@@ -51,9 +55,9 @@ func finishRebuilds(p *pass) {
 					Reason: "it falls back to pg_basebackup: " + l.WantsRebuild,
 				})
 			}
-		case l.Rebuilt && !l.Replaying && ok && o.Role == cluster.RoleStandby && o.Streaming && p.sameCluster(o):
+		case dataComplete && streams:
 			p.propose(cluster.Command{Kind: cluster.KindRecovered, Backend: b.Name, Reason: "it streams"})
-		case (!l.Rebuilt || l.Replaying) && l.Task == "" && l.Trouble != "":
+		case !dataComplete && l.Task == "" && l.Trouble != "":
 			p.propose(cluster.Command{Kind: cluster.KindRecoverFailed, Backend: b.Name, Reason: l.Trouble})
 		}
 	}

@@ -23,7 +23,10 @@ func (p *pass) isReplicationAddress(address string) bool {
 // remaining WAL.
 func (p *pass) holdReplicationAddress(a cluster.Address) {
 	b := p.state.Backend(p.state.Primary)
-	if b == nil || a.Holder == b.Agent && !p.in.Reports[b.Agent].Leaving {
+	if b == nil {
+		return
+	}
+	if a.Holder == b.Agent && !p.in.Reports[b.Agent].Leaving {
 		return
 	}
 	next, why := b.Agent, b.Name+" is the primary"

@@ -23,7 +23,9 @@ func finishStandbyRestart(p *pass) {
 	}
 	p.propose(cluster.Command{Kind: cluster.KindRestartStandby, Backend: r.Standby, Off: true, Reason: failed})
 	// markBackendsDown has skipped the standby in this pass.
-	if b, l := p.state.Backend(r.Standby), p.views[r.Standby]; b != nil && b.Status == cluster.StatusWaiting && l != nil && l.down {
+	b, l := p.state.Backend(r.Standby), p.views[r.Standby]
+	waiting := b != nil && b.Status == cluster.StatusWaiting
+	if waiting && l != nil && l.down {
 		p.setStatusFor(b, cluster.StatusDown, l.whyDown())
 	}
 }
@@ -31,7 +33,8 @@ func finishStandbyRestart(p *pass) {
 // restarting reports whether pgproxy restart is restarting a backend as a standby, or in place as the primary.
 func (p *pass) restarting(backend string) bool {
 	o := p.state.Operation
-	return p.state.Restarting(backend) || o != nil && o.InPlace() && o.Old == backend
+	inPlace := o != nil && o.InPlace() && o.Old == backend
+	return p.state.Restarting(backend) || inPlace
 }
 
 // standbyRestartResult reports whether the restart of r.Standby has ended, and the reason if it has failed.
@@ -55,6 +58,11 @@ func (p *pass) standbyRestartResult(r *cluster.Restart) (over bool, failed strin
 		return true, "the server is not running; see its server log"
 	}
 	o, ready := p.readyObservation(b)
+	restarted := l.Restart.Request == r.Request && l.Server == cluster.ServerStandby && ready
+	if !restarted {
+		return false, ""
+	}
 	// A delayed standby streams only after its delay, for which an outdated primary cannot wait.
-	return l.Restart.Request == r.Request && l.Server == cluster.ServerStandby && ready && (p.followsPrimary(b, o) || r.AfterUpdate() && l.Delayed), ""
+	needNotStream := r.AfterUpdate() && l.Delayed
+	return p.followsPrimary(b, o) || needNotStream, ""
 }

@@ -13,14 +13,22 @@ import (
 // that responds with an error is not down (S4).
 func markBackendsDown(p *pass) {
 	for _, b := range p.activeBackends() {
-		if l := p.views[b.Name]; l.down && !p.restored(b) && !p.state.Forsaken(b.Name) && !p.failoverImminent(b) && !p.hasNoServer(b) && !p.state.Restarting(b.Name) {
-			if p.stoppedForSwitchover(b) {
-				p.propose(cluster.Command{Kind: cluster.KindSetStatus, Backend: b.Name, Status: cluster.StatusDown, Switchover: true})
-			} else {
-				p.setStatusFor(b, cluster.StatusDown, l.whyDown())
-			}
+		l := p.views[b.Name]
+		if !l.down || p.expectedToBeDown(b) || p.failoverImminent(b) {
+			continue
+		}
+		if p.stoppedForSwitchover(b) {
+			p.propose(cluster.Command{Kind: cluster.KindSetStatus, Backend: b.Name, Status: cluster.StatusDown, Switchover: true})
+		} else {
+			p.setStatusFor(b, cluster.StatusDown, l.whyDown())
 		}
 	}
+}
+
+// expectedToBeDown reports whether the status of b already explains why its server does not run.
+func (p *pass) expectedToBeDown(b *cluster.Backend) bool {
+	keptStopped := p.restored(b) || p.state.Forsaken(b.Name)
+	return keptStopped || p.hasNoServer(b) || p.state.Restarting(b.Name)
 }
 
 // stoppedForSwitchover reports whether b is not running because a switchover has stopped it. The members
@@ -28,14 +36,16 @@ func markBackendsDown(p *pass) {
 // counts only until the status or the role of b changes again.
 func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	agent := p.agentReport(b)
-	if p.state.Format < cluster.Release100 || agent == nil || agent.Postmaster == cluster.PostmasterKilled || p.views[b.Name].finding.verdict != verdictDead || b.Role != cluster.RoleUnknown {
+	wasShutDown := agent != nil && agent.Postmaster != cluster.PostmasterKilled && p.views[b.Name].finding.verdict == verdictDead
+	if p.state.Format < cluster.Release100 || !wasShutDown || b.Role != cluster.RoleUnknown {
 		return false
 	}
 	if o := p.state.Operation; o != nil {
-		return o.Kind.Planned() && o.Old == b.Name && o.Phase != cluster.PhaseBarrier
+		return o.ShutsDown(b.Name) && o.Phase != cluster.PhaseBarrier
 	}
 	c := p.state.LastChange()
-	return c != nil && c.Kind == cluster.Switchover && c.From == b.Name && !b.Since.After(c.At)
+	switchedAway := c != nil && c.Kind == cluster.Switchover && c.From == b.Name
+	return switchedAway && !b.Since.After(c.At)
 }
 
 // whyDown returns the reason why the backend is down. If pgproxy manages failover, the reason names the
@@ -64,7 +74,8 @@ func clearDemotedPrimary(p *pass) {
 	if !ok || o.Role != cluster.RoleStandby || p.resumesFromFence(b) {
 		return
 	}
-	if l := p.agentReport(b); l != nil && l.Server == cluster.ServerPrimary && !p.in.Known.Resumed.IsZero() && o.At.Add(-o.ProbeDuration).Before(p.in.Known.Resumed) {
+	probedWhileFenced := !p.in.Known.Resumed.IsZero() && o.At.Add(-o.ProbeDuration).Before(p.in.Known.Resumed)
+	if probedWhileFenced && p.agentReport(b).ServerIs(cluster.ServerPrimary) {
 		// The probe is outdated. It ran while the server was fenced and thus a standby, but the server is the
 		// primary again now.
 		return
@@ -93,7 +104,7 @@ func clearPrimaryWithOtherData(p *pass) {
 // adoptNewTimeline records the new timeline if the recorded primary was briefly a standby and has been
 // promoted again.
 func adoptNewTimeline(p *pass) {
-	if _, o, ok := p.recordedPrimary(); ok && o.Role == cluster.RolePrimary && p.sameCluster(o) && o.Timeline > p.state.Timeline {
+	if _, o, ok := p.recordedPrimary(); ok && p.seenAsPrimary(o) && o.Timeline > p.state.Timeline {
 		p.adopt(o, "promoted again")
 	}
 }
@@ -109,7 +120,8 @@ func adoptFormerPrimary(p *pass) {
 	}
 	others := p.newerPrimaries(o.Backend)
 	sameTimeline := slices.ContainsFunc(others, func(other cluster.Observation) bool { return other.Timeline == o.Timeline })
-	if followed := p.followsPromotions() && p.hasFollower(o.Timeline) && !sameTimeline; len(others) > 0 && !followed {
+	followed := p.followsPromotions() && p.hasFollower(o.Timeline) && !sameTimeline
+	if len(others) > 0 && !followed {
 		p.wait("%s is a primary again, but not the only one: %s", o.Backend, p.describeBackends())
 		return
 	}
@@ -124,7 +136,7 @@ func (p *pass) formerPrimaryRuns() (cluster.Observation, bool) {
 		return cluster.Observation{}, false
 	}
 	o, ok := p.readyObservation(b)
-	return o, ok && o.Role == cluster.RolePrimary && p.sameCluster(o) && o.Timeline >= p.state.Timeline
+	return o, ok && p.seenAsPrimary(o) && o.Timeline >= p.state.Timeline
 }
 
 // newerPrimaries returns the observed primaries whose timeline is newer than the recorded one. It skips the
@@ -188,7 +200,8 @@ func adoptFirstPrimary(p *pass) {
 // start_wait.
 func (p *pass) startsUp(b *cluster.Backend) bool {
 	o, ok := p.observation(b)
-	return ok && o.Alive && !o.Ready && p.timeInStatus(b) < p.in.StartWait
+	refusesLogins := ok && o.Alive && !o.Ready
+	return refusesLogins && p.timeInStatus(b) < p.in.StartWait
 }
 
 // quarantineForeignSystems quarantines each server whose system identifier is not the cluster's.
@@ -211,7 +224,9 @@ func quarantineFalsePrimaries(p *pass) {
 	}
 	for _, b := range p.activeBackends() {
 		o, ok := p.readyObservation(b)
-		if !ok || o.Role != cluster.RolePrimary || b.Name == p.state.Primary || p.expectedAsPrimary(b) || p.notRunningAsPrimary(b) || p.state.Passive(b.Name) {
+		runsAsPrimary := ok && o.Role == cluster.RolePrimary && !p.notRunningAsPrimary(b)
+		legitimate := b.Name == p.state.Primary || p.expectedAsPrimary(b)
+		if !runsAsPrimary || legitimate || p.state.Passive(b.Name) {
 			continue
 		}
 		if o.NoPositions != "" && !p.isPrimaryAlias(o) { // followOnlyWriter still needs the earlier role
@@ -228,7 +243,9 @@ func quarantineFalsePrimaries(p *pass) {
 			continue
 		}
 		p.setStatus(b, cluster.StatusQuarantined, "it runs as a primary on timeline %d, but is not the recorded primary; the cluster is on timeline %d", o.Timeline, p.state.Timeline)
-		if p.agentsMayWork() && p.sameCluster(o) && (o.Timeline == p.state.Timeline && b.Name != p.state.Former || p.state.WasSplitBrain(o.Timeline, b.Name)) {
+		usurpsTimeline := o.Timeline == p.state.Timeline && b.Name != p.state.Former
+		secondPrimary := usurpsTimeline || p.state.WasSplitBrain(o.Timeline, b.Name)
+		if p.agentsMayWork() && p.sameCluster(o) && secondPrimary {
 			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("it ran as a second primary on timeline %d", o.Timeline)})
 		}
 	}
@@ -243,12 +260,14 @@ func markDivergedTimelines(p *pass) {
 	}
 	for _, b := range p.activeBackends() {
 		l := p.agentReport(b)
-		if l == nil || b.Name == p.state.Primary || p.state.Passive(b.Name) || l.SystemID != p.state.SystemID || l.Timeline != p.state.Timeline {
+		sameNumber := l != nil && p.state.OnTimeline(l.SystemID, l.Timeline)
+		if !sameNumber || b.Name == p.state.Primary || p.state.Passive(b.Name) {
 			continue
 		}
 		// The pg_rewind of PostgreSQL 13 copies the primary's control file before it writes backup_label. The agent
 		// rewinds no server that has itself been a primary on the recorded timeline.
-		if l.WasPrimary && l.Task != cluster.TaskRewind || p.state.Differs(l.History) {
+		wasSecondPrimary := l.WasPrimary && l.Task != cluster.TaskRewind
+		if wasSecondPrimary || p.state.Differs(l.History) {
 			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("its timeline %d has a different history from the cluster's", l.Timeline)})
 		}
 	}
@@ -257,8 +276,7 @@ func markDivergedTimelines(p *pass) {
 // notRunningAsPrimary reports whether b's agent shows that the server is stopped, missing or a standby. A
 // probe that found a primary is then outdated.
 func (p *pass) notRunningAsPrimary(b *cluster.Backend) bool {
-	l := p.agentReport(b)
-	return l != nil && (l.Server == cluster.ServerStopped || l.Server == cluster.ServerStandby || l.Server == cluster.ServerMissing)
+	return p.agentReport(b).ServerIs(cluster.ServerStopped, cluster.ServerStandby, cluster.ServerMissing)
 }
 
 // expectedAsPrimary reports whether the current failover or switchover expects b to run as a primary. That is
@@ -266,7 +284,8 @@ func (p *pass) notRunningAsPrimary(b *cluster.Backend) bool {
 // not have been stopped yet or may have been restarted.
 func (p *pass) expectedAsPrimary(b *cluster.Backend) bool {
 	o := p.state.Operation
-	return o != nil && (o.Candidate == b.Name || o.Kind.Planned() && o.Old == b.Name)
+	isCandidate := o != nil && o.Candidate == b.Name
+	return isCandidate || o.ShutsDown(b.Name)
 }
 
 // quarantineStandbysAhead quarantines each standby whose timeline is newer than the recorded one. Such a
@@ -300,18 +319,21 @@ func markStandbysUp(p *pass) {
 	}
 	for _, b := range p.activeBackends() {
 		o, ok := p.readyObservation(b)
-		if !ok || o.Role != cluster.RoleStandby || !p.sameCluster(o) || p.onNewerTimeline(o) {
+		if !ok || !p.seenAsStandby(o) || p.onNewerTimeline(o) {
 			continue
 		}
 		p.setRole(b, cluster.RoleStandby)
-		if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name && l.Replaying {
+		if l := p.in.Reports[b.Agent].Local; l.Describes(b) && l.Replaying {
 			// An operator has canceled the rebuild of a restored server (S9).
 			if b.Status == cluster.StatusUp {
 				p.setStatus(b, cluster.StatusWaiting, "it is marked to be rebuilt")
 			}
 			continue
 		}
-		if !b.Rebuild && !p.state.Restarting(b.Name) && (b.Status == cluster.StatusUp || p.followsPrimary(b, o)) {
+		if b.Rebuild || p.state.Restarting(b.Name) {
+			continue
+		}
+		if b.Status == cluster.StatusUp || p.followsPrimary(b, o) {
 			p.setStatus(b, cluster.StatusUp, "it responds")
 		}
 	}
@@ -321,12 +343,13 @@ func markStandbysUp(p *pass) {
 // to follow. A standby that no agent manages may restore WAL from an archive instead of streaming. It must
 // not have more WAL than the primary on the same timeline, which would prove that it has diverged.
 func (p *pass) followsPrimary(b *cluster.Backend, o cluster.Observation) bool {
-	if p.state.Primary == "" || o.Streaming && o.Timeline == p.state.Timeline {
+	if p.state.Primary == "" || streamsOn(o, p.state.Timeline) {
 		return true
 	}
 	_, primary, ready := p.recordedPrimary()
 	diverged := ready && o.Timeline == primary.Timeline && o.LSN > primary.LSN
-	return (!p.managed() || b.Agent == "") && !diverged
+	mustStream := p.managed() && b.Agent != ""
+	return !mustStream && !diverged
 }
 
 // sameSystem reports whether all ready backends have the same system identifier.

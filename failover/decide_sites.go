@@ -25,7 +25,9 @@ func (p *pass) recordSites() {
 		})
 	}
 	sites := make(map[string]string)
-	if allVoters(true) || p.state.HasSites() && !allVoters(false) {
+	sitesBegin := allVoters(true)
+	sitesContinue := p.state.HasSites() && !allVoters(false)
+	if sitesBegin || sitesContinue {
 		maps.Copy(sites, p.state.Sites)
 		for member, r := range p.in.Reports {
 			if r.Site != "" {
@@ -41,8 +43,14 @@ func (p *pass) recordSites() {
 
 // belongs reports whether a member is part of the cluster, or may return to it after a takeover.
 func (p *pass) belongs(member string) bool {
+	switch {
+	case p.voter(member):
+		return true
+	case p.state.Host(member).Removed:
+		return false
+	}
 	_, reported := p.in.Reports[member]
-	return p.voter(member) || !p.state.Host(member).Removed && (reported || p.state.BackendOf(member) != nil || p.state.LeftBehind(member))
+	return reported || p.state.BackendOf(member) != nil || p.state.LeftBehind(member)
 }
 
 // addressesOfSites returns the virtual IPs of all sites (L5). A site whose voters disagree or are unreachable keeps
@@ -83,7 +91,8 @@ func (p *pass) inSameCut(a cluster.Address, next string) bool {
 	if r := p.in.Reports[a.Holder]; r.TurnedAway && !r.Leaving && p.in.Reports[next].TurnedAway {
 		return true
 	}
-	return p.state.HasSites() && p.missesPrimary(a.Holder) && p.missesPrimary(next) && p.whyCannotHold(a.Holder, a.Address, 0) == ""
+	bothMissPrimary := p.missesPrimary(a.Holder) && p.missesPrimary(next)
+	return p.state.HasSites() && bothMissPrimary && p.whyCannotHold(a.Holder, a.Address, 0) == ""
 }
 
 // remoteFirst returns those of the available standbys that may confirm the commits of primary if

@@ -18,16 +18,14 @@ func finishCheckpointPhase(p *pass) {
 	if o == nil || o.Phase != cluster.PhaseCheckpoint {
 		return
 	}
-	l, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
-	seen, ok := p.readyObservation(p.state.Backend(o.Target))
-	awaited, late := p.bothAgentsReport(o) && !o.InPlace() && !p.state.Shares(o.Old, o.Target) && !o.Prepared, p.timeInPhase() >= max(p.in.StopWait, p.in.PromoteWait)
+	awaited := p.bothAgentsReport(o) && p.targetMustCatchUp(o)
+	late := p.timeInPhase() >= max(p.in.StopWait, p.in.PromoteWait)
 	// The primary of an automatic switchover goes away or is useless, so no lag cancels it.
-	automatic := o.Cause.Is(cause.HostShutdown, cause.CannotWrite)
-	far := awaited && (l.End > target.End+maxLag || ok && seen.LagBytes > maxLag) && !(automatic && late)
-	// The members probe at different times, so they can disagree about a target that has just begun to stream.
-	disputed := ok && !seen.Streaming && slices.ContainsFunc(p.views[o.Target].probes, func(s *memberProbe) bool { return s.Streaming })
+	lagAccepted := late && o.Cause.Is(cause.HostShutdown, cause.CannotWrite)
+	far := awaited && p.targetFarBehind(o) && !lagAccepted
+	replays := awaited && p.agentReport(p.state.Backend(o.Target)).Work.Kind == cluster.WorkReplay
 	switch why := p.whyNoSwitchover(o, p.in.StopWait); {
-	case why != "" && disputed && !o.InPlace() && p.timeInPhase() < min(p.in.timers().ProbeDispute(), p.in.StopWait):
+	case why != "" && p.awaitsAgreement(o):
 		p.wait("%s: not all members see %s streaming", o.Kind, o.Target)
 	case why != "":
 		p.end("%s", why)
@@ -37,15 +35,52 @@ func finishCheckpointPhase(p *pass) {
 		p.end("%s lags by more than %d MB", o.Target, maxLag>>20)
 	case far:
 		p.wait("%s: %s lags by more than %d MB", o.Kind, o.Target, maxLag>>20)
-	case awaited && !late && target.Work.Kind == cluster.WorkReplay && p.state.Outage == nil:
+	case replays && !late && p.state.Outage == nil:
 		p.wait("%s: %s is replaying WAL", o.Kind, o.Target)
 	case p.timeInPhase() < restoreCommandWait && p.standbyRestores():
 		p.wait("%s: the standbys are suspending their restore_command", o.Kind)
-	case p.bothAgentsReport(o) && (l.Operation == o.ID && (l.Flushed || l.Failed != "") || p.state.Outage != nil || p.storageFails(o)):
+	case p.bothAgentsReport(o) && !p.awaitsCheckpoint(o):
 		p.advance(cluster.PhaseDrain, "", "")
 	default:
 		p.wait("%s: %s is writing a checkpoint", o.Kind, o.Old)
 	}
+}
+
+// targetMustCatchUp reports whether the target is a streaming standby whose lag the operator's command has not accepted.
+func (p *pass) targetMustCatchUp(o *cluster.Operation) bool {
+	return !o.InPlace() && !p.state.Shares(o.Old, o.Target) && !o.Prepared
+}
+
+// targetFarBehind reports whether the agents or the probes show that the target lags by more than maxLag. Both agents
+// must be reporting.
+func (p *pass) targetFarBehind(o *cluster.Operation) bool {
+	old, target := p.state.Backend(o.Old), p.state.Backend(o.Target)
+	if p.agentReport(old).End > p.agentReport(target).End+maxLag {
+		return true
+	}
+	seen, ok := p.readyObservation(target)
+	return ok && seen.LagBytes > maxLag
+}
+
+// awaitsAgreement reports whether the members still have time to agree that the target streams. They probe at different
+// times, so they can disagree about a target that has just begun to stream.
+func (p *pass) awaitsAgreement(o *cluster.Operation) bool {
+	seen, ok := p.readyObservation(p.state.Backend(o.Target))
+	disputed := ok && !seen.Streaming && slices.ContainsFunc(p.views[o.Target].probes, func(s *memberProbe) bool { return s.Streaming })
+	return disputed && !o.InPlace() && p.timeInPhase() < min(p.in.timers().ProbeDispute(), p.in.StopWait)
+}
+
+// awaitsCheckpoint reports whether the old primary's checkpoint has not ended, and writes still work.
+func (p *pass) awaitsCheckpoint(o *cluster.Operation) bool {
+	l := p.agentReport(p.state.Backend(o.Old))
+	written := l.ReportsOn(o) && l.Flushed
+	failed := l.ReportsOn(o) && l.Failed != ""
+	return !written && !failed && !p.writesFail(o)
+}
+
+// writesFail reports whether an outage is recorded, or the old primary of a switchover cannot write its files.
+func (p *pass) writesFail(o *cluster.Operation) bool {
+	return p.state.Outage != nil || p.storageFails(o)
 }
 
 // standbyRestores reports whether any standby has a restore_command that its agent has yet to suspend for a
@@ -67,7 +102,10 @@ func finishDrainPhase(p *pass) {
 	}
 	if why := p.whyNoSwitchover(o, p.in.Drain); why != "" {
 		p.end("%s", why)
-	} else if p.bothAgentsReport(o) && !p.awaitsConsumers(o) && (p.allDrained(o.ID) || p.timeInPhase() >= p.in.Drain) {
+		return
+	}
+	drainOver := p.allDrained(o.ID) || p.timeInPhase() >= p.in.Drain
+	if drainOver && p.bothAgentsReport(o) && !p.awaitsConsumers(o) {
 		p.advance(cluster.PhaseBarrier, "", "")
 	}
 }
@@ -82,7 +120,8 @@ func (p *pass) bothAgentsReport(o *cluster.Operation) bool {
 // can continue. The parameter agents is how long the current phase may last before an agent that is not
 // reporting becomes such a reason.
 func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) string {
-	if o.Phase == cluster.PhaseCheckpoint && (p.awaitsReport(o.Old) || p.awaitsReport(o.Target)) {
+	reportDue := p.awaitsReport(o.Old) || p.awaitsReport(o.Target)
+	if o.Phase == cluster.PhaseCheckpoint && reportDue {
 		agents = forever // a checkpoint can outlast an election or a silence
 	}
 	if p.state.Shares(o.Old, o.Target) {
@@ -91,6 +130,8 @@ func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) strin
 	old, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
 	seen, ready := p.readyObservation(p.state.Backend(o.Target))
 	late := p.timeInPhase() >= agents
+	merelySlow := target.ServerIs(cluster.ServerHung) && ready
+	noStandby := target != nil && target.Server != cluster.ServerStandby && !merelySlow
 	switch {
 	case p.views[o.Old].down, p.diskHangs(p.state.Backend(o.Old)):
 		return o.Old + " is lost"
@@ -100,7 +141,7 @@ func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) strin
 		return o.Old + " runs as a standby"
 	case o.InPlace() && old != nil:
 		// The remaining checks concern a standby or a missing agent.
-	case target != nil && target.Server != cluster.ServerStandby && !(target.Server == cluster.ServerHung && ready) || p.views[o.Target].down:
+	case noStandby || p.views[o.Target].down:
 		return o.Target + " is not a reachable standby"
 	case ready && !seen.Streaming && !p.storageFails(o):
 		return o.Target + " does not stream, so it would not receive the last WAL"
@@ -144,18 +185,19 @@ func finishStopPhase(p *pass) {
 		return
 	}
 	l, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
-	mine := l != nil && l.Operation == o.ID
-	unclean := mine && l.Failed != "" || p.stopOverdue(o) && !(mine && l.Stopped)
+	stopped := l.ReportsOn(o) && l.Stopped
+	failed := l.ReportsOn(o) && l.Failed != ""
+	stuck := p.stopOverdue(o) && !stopped
 	switch {
-	case o.InPlace() && mine && l.Stopped:
+	case o.InPlace() && stopped:
 		p.advance(cluster.PhaseRestart, "", "")
-	case p.state.Format >= cluster.Release101 && l != nil && (o.Forced || unclean && l.Storage != ""):
+	case p.continuesAsFailover(o, l, failed || stuck):
 		p.advance(cluster.PhaseDetach, "", o.Old+" cannot write its files, and so cannot shut down cleanly")
-	case mine && l.Failed != "":
+	case failed:
 		p.advance(cluster.PhaseRestart, "", l.Failed)
-	case mine && l.Stopped && p.views[o.Target].down:
+	case stopped && p.views[o.Target].down:
 		p.advance(cluster.PhaseRestart, "", o.Target+" is lost")
-	case mine && l.Stopped && target != nil && target.Timeline == p.state.Timeline && target.End >= l.End && l.End != 0:
+	case stopped && l.End != 0 && target.HasWAL(p.state.Timeline, l.End):
 		if o.Kind == cluster.MajorUpgrade {
 			p.propose(cluster.Command{
 				Kind: cluster.KindAdvance, Phase: cluster.PhaseConvert, Logs: p.knownWALEnds(), Cause: &cause.Cause{Code: cause.ReceivedAllWAL, Standby: o.Target},
@@ -166,13 +208,23 @@ func finishStopPhase(p *pass) {
 	case l == nil && p.views[o.Old].down:
 		// End the switchover. beginFailover then replaces the lost primary.
 		p.end("%s is lost", o.Old)
-	case p.stopOverdue(o) && mine && l.Stopped:
+	case p.stopOverdue(o) && stopped:
 		p.advance(cluster.PhaseRestart, "", o.Target+" has not received all WAL in time")
 	case p.stopOverdue(o):
 		p.advance(cluster.PhaseRestart, "", o.Old+" did not stop in time")
 	default:
 		p.wait("%s: %s is being stopped", o.Kind, o.Old)
 	}
+}
+
+// continuesAsFailover reports whether the old primary, whose agent has reported l, cannot shut down because it cannot
+// write its files. unclean is true if the shutdown has failed or stands still.
+func (p *pass) continuesAsFailover(o *cluster.Operation, l *cluster.Local, unclean bool) bool {
+	if p.state.Format < cluster.Release101 || l == nil {
+		return false
+	}
+	storageFailed := unclean && l.Storage != ""
+	return o.Forced || storageFailed
 }
 
 // finishRestartPhase ends a failed switchover, an upgrade or a restart in place when the old primary is running as a
@@ -184,9 +236,12 @@ func finishRestartPhase(p *pass) {
 	}
 	old := p.state.Backend(o.Old)
 	seen, ok := p.readyObservation(old)
-	intended := o.InPlace() || o.Kind == cluster.MajorUpgrade && p.state.Upgrade.Committed
+	upgraded := o.Kind == cluster.MajorUpgrade && p.state.Upgrade.Committed
+	intended := o.InPlace() || upgraded
+	isBack := ok && p.seenAsPrimary(seen) && seen.Timeline == p.state.Timeline
+	givenUp := p.withoutProgress(o.Old, p.timeInPhase()) >= p.in.StopWait || p.leftBehind(old)
 	switch {
-	case ok && seen.Role == cluster.RolePrimary && p.sameCluster(seen) && seen.Timeline == p.state.Timeline && p.restarted(old, o.ID):
+	case isBack && p.restartedFor(o, old):
 		switch {
 		case intended:
 			p.adopt(seen, "it was restarted")
@@ -197,7 +252,7 @@ func finishRestartPhase(p *pass) {
 		default:
 			p.adopt(seen, "the switchover failed")
 		}
-	case p.views[old.Name].down && (p.withoutProgress(o.Old, p.timeInPhase()) >= p.in.StopWait || p.leftBehind(old)):
+	case p.views[old.Name].down && givenUp:
 		p.end("%s did not start again", o.Old)
 	case intended:
 		p.wait("%s: %s is being started again", o.Kind, o.Old)
@@ -206,9 +261,9 @@ func finishRestartPhase(p *pass) {
 	}
 }
 
-// restarted reports whether the agent has restarted the old primary for the operation with the given ID. It
+// restartedFor reports whether the agent has restarted the old primary for the operation o. It
 // uses the agent's report, because a successful health probe may date from before the server was shut down.
-func (p *pass) restarted(old *cluster.Backend, id uint64) bool {
+func (p *pass) restartedFor(o *cluster.Operation, old *cluster.Backend) bool {
 	l := p.agentReport(old)
-	return l != nil && l.Operation == id && l.Restarted && l.Server == cluster.ServerPrimary
+	return l.ReportsOn(o) && l.Restarted && l.Server == cluster.ServerPrimary
 }

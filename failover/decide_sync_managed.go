@@ -26,16 +26,21 @@ func manageSyncStandbys(p *pass) {
 		rule.OtherSite = false
 	}
 	l := p.agentReport(primary)
-	if l == nil || l.Server != cluster.ServerPrimary || l.Timeline != p.state.Timeline || primary.Status != cluster.StatusUp ||
-		p.in.State.Timeline != p.state.Timeline || g == nil && len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < p.in.timers().StandbyConnect() {
-		// Change nothing now. Either the primary is not confirmed to be working and keeps its previous
-		// setting, or its standbys may still be connecting.
+	works := l.IsPrimaryOn(p.state.Timeline) && primary.Status == cluster.StatusUp
+	justAdopted := p.in.State.Timeline != p.state.Timeline
+	if !works || justAdopted {
+		return // The primary keeps its previous setting.
+	}
+	standbysMayConnect := len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < p.in.timers().StandbyConnect()
+	if g == nil && standbysMayConnect {
 		return
 	}
 	chosen := p.chooseSyncStandbys(*rule, l)
+	replacesEnforced := !chosen.Is(g) && g.Enforced()
+	allStalled := len(l.Stalled) > 0 && len(l.Followers) == 0
 	switch {
-	case !chosen.Is(g) && g != nil && g.InForce && p.aboutToBeReplaced(primary):
-	case !chosen.Is(g) && g != nil && g.InForce && len(l.Stalled) > 0 && len(l.Followers) == 0 && p.settling(primary.Agent):
+	case replacesEnforced && p.aboutToBeReplaced(primary):
+	case replacesEnforced && allStalled && p.settling(primary.Agent):
 		// All standbys seem stalled after a silence of the primary's own host, until TCP retransmits.
 	case !chosen.Is(g):
 		c := cluster.Command{Kind: cluster.KindGuarantee, Chosen: chosen}
@@ -45,9 +50,15 @@ func manageSyncStandbys(p *pass) {
 			c.Cause = &cause.Cause{Code: cause.NoRemoteStandby}
 		}
 		p.propose(c)
-	case !g.InForce && len(g.Standbys) > 0 && l.Guaranteed == g.ID && len(p.confirmingImpostors()) == 0:
+	case !g.InForce && p.provenInEffect(g, l):
 		p.propose(cluster.Command{Kind: cluster.KindInForce})
 	}
+}
+
+// provenInEffect reports whether the primary's agent has verified that commits wait for the standbys of g, and no impostor
+// has confirmed any.
+func (p *pass) provenInEffect(g *cluster.Guarantee, primary *cluster.Local) bool {
+	return len(g.Standbys) > 0 && primary.Guaranteed == g.ID && len(p.confirmingImpostors()) == 0
 }
 
 // syncRule returns the failover.synchronous settings in effect, or nil if the feature is off. A change takes
@@ -58,10 +69,18 @@ func (p *pass) syncRule() *cluster.SyncRule {
 	switch {
 	case p.managed() && p.configsAgree():
 		return p.in.Rule
-	case p.state.Guarantee != nil && (p.managed() || p.state.HasAgents() && p.memberMayManage()):
+	case p.state.Guarantee != nil && p.anyMemberManages():
 		return &p.state.Guarantee.Rule
 	}
 	return nil
+}
+
+// anyMemberManages reports whether the leader manages the servers, or another voter may.
+func (p *pass) anyMemberManages() bool {
+	if p.managed() {
+		return true
+	}
+	return p.state.HasAgents() && p.memberMayManage()
 }
 
 // chooseSyncStandbys returns the standbys that the primary's commits should wait for. It prefers the current
@@ -72,14 +91,15 @@ func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local)
 		b := &p.state.Backends[i]
 		streams := slices.Contains(primary.Followers, b.Name)
 		switch {
-		case !p.mayConfirm(b), p.state.Restarting(b.Name), p.stalled(b), primary.RemoteApply && p.delayed(b):
+		case !p.mayConfirm(b), p.state.Restarting(b.Name), p.stalled(b):
+		case primary.RemoteApply && p.delayed(b): // Each commit would wait for the delay.
 		case p.state.Guarantee.By(b.Name) != nil && p.staysSynchronous(b, streams):
 			now = append(now, b.Name)
-		case rule.OtherSite && p.state.OtherSite(b.Name, p.state.Primary) && (b.Status != cluster.StatusUp || p.agentReport(b) != nil && !p.mayBecomePrimary(b)):
+		case rule.OtherSite && p.state.OtherSite(b.Name, p.state.Primary) && p.mayHaveDiverged(b):
 			// A diverged server can seem to stream until it is rewound, and must not displace a working near standby.
 		case streams && p.reached(b):
 			spare = append(spare, b.Name)
-			if g := p.state.Guarantee; g != nil && g.InForce && p.settled(b, b.Listed) {
+			if p.state.Guarantee.Enforced() && p.settled(b, b.Listed) {
 				settled = append(settled, b.Name)
 			}
 		}
@@ -102,10 +122,19 @@ func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local)
 	return p.selectStandbys(rule, p.state.Primary, available)
 }
 
+// mayHaveDiverged reports whether a standby is not up yet, or its agent shows that it could not be promoted.
+func (p *pass) mayHaveDiverged(b *cluster.Backend) bool {
+	if b.Status != cluster.StatusUp {
+		return true
+	}
+	return p.agentReport(b) != nil && !p.mayBecomePrimary(b)
+}
+
 // withoutMember reports whether the member on a standby's host does not report. The member of a synchronous standby
 // has Timers.SynchronousMemberGone to return.
 func (p *pass) withoutMember(b *cluster.Backend) bool {
-	return p.agentReport(b) == nil && (p.state.Guarantee.By(b.Name) == nil || p.in.Now.Sub(p.lastReport(b.Agent)) >= p.in.timers().SynchronousMemberGone())
+	mayReturn := p.state.Guarantee.By(b.Name) != nil && p.in.Now.Sub(p.lastReport(b.Agent)) < p.in.timers().SynchronousMemberGone()
+	return p.agentReport(b) == nil && !mayReturn
 }
 
 func (p *pass) priority(backend string) int { return p.state.Backend(backend).Preference.Priority() }
@@ -126,7 +155,7 @@ func (p *pass) stalled(b *cluster.Backend) bool {
 // any age.
 func (p *pass) delayed(b *cluster.Backend) bool {
 	l := p.in.Reports[b.Agent].Local
-	return l != nil && l.Backend == b.Name && l.Delayed
+	return l.Describes(b) && l.Delayed
 }
 
 // selectStandbys selects the synchronous standbys of a primary from the available standbys, which are given
@@ -166,7 +195,8 @@ func (p *pass) fillForStrict(rule cluster.SyncRule, names []string, skip func(st
 		return cmp.Or(prefer(b.Preference.MayBeSynchronous(), a.Preference.MayBeSynchronous()), p.delayedLast(a, b))
 	}
 	for _, b := range slices.SortedStableFunc(slices.Values(p.syncStandbysFirst()), excludedLast) {
-		if len(names) < rule.Standbys && !skip(b.Name) && b.Agent != "" && !slices.Contains(names, b.Name) {
+		spare := !skip(b.Name) && b.Agent != "" && !slices.Contains(names, b.Name)
+		if spare && len(names) < rule.Standbys {
 			names = append(names, b.Name)
 		}
 	}
@@ -189,11 +219,16 @@ func (p *pass) syncStandbysFirst() []*cluster.Backend {
 // mayConfirm reports whether b may be chosen as a synchronous standby. Only a server that a failover could
 // promote qualifies, unless the operator has excluded it.
 func (p *pass) mayConfirm(b *cluster.Backend) bool {
-	if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name && (l.NoHotStandby || l.Replaying) {
+	if b.Agent == "" || b.Name == p.state.Primary {
 		return false
 	}
-	return b.Preference.MayBeSynchronous() && b.Agent != "" && b.Name != p.state.Primary && !b.Rebuild &&
-		b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering
+	if !b.Preference.MayBeSynchronous() || !b.Eligible() {
+		return false
+	}
+	if l := p.in.Reports[b.Agent].Local; l.Describes(b) {
+		return !l.NoHotStandby && !l.Replaying
+	}
+	return true
 }
 
 // reached reports whether a standby counts as reachable. It does unless a majority of the voters failed to
@@ -211,8 +246,9 @@ func (p *pass) staysSynchronous(b *cluster.Backend, streams bool) bool {
 			gone = later(gone, at.Add(timers.StandbyConnect()-timers.StandbyDisconnected()))
 		}
 	}
-	return (streams || gone.IsZero() || p.in.Now.Sub(gone) < timers.StandbyDisconnected()) &&
-		(p.reached(b) || unreached.IsZero() || p.in.Now.Sub(unreached) < timers.StandbyUnreached())
+	disconnected := !streams && !gone.IsZero() && p.in.Now.Sub(gone) >= timers.StandbyDisconnected()
+	unreachable := !p.reached(b) && !unreached.IsZero() && p.in.Now.Sub(unreached) >= timers.StandbyUnreached()
+	return !disconnected && !unreachable
 }
 
 func later(a, b time.Time) time.Time {
@@ -234,8 +270,14 @@ func (p *pass) syncStandbysFor(candidate string) *cluster.Chosen {
 	var available []string
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		if l := p.agentReport(b); b.Name != candidate && l != nil && l.Server == cluster.ServerStandby && p.mayConfirm(b) && p.reached(b) &&
-			!(l.Delayed && l.RemoteApply) && (l.ReplayTime < ready+p.in.timers().StandbyConnect() || l.ReplayJustSlowed()) {
+		l := p.agentReport(b)
+		if b.Name == candidate || !l.ServerIs(cluster.ServerStandby) {
+			continue
+		}
+		appliesLate := l.Delayed && l.RemoteApply
+		connectsLate := l.ReplayTime >= ready+p.in.timers().StandbyConnect() && !l.ReplayJustSlowed()
+		delaysCommits := appliesLate || connectsLate
+		if p.mayConfirm(b) && p.reached(b) && !delaysCommits {
 			available = append(available, b.Name)
 		}
 	}
@@ -283,7 +325,7 @@ func admitAdoptedPrimary(p *pass) {
 	if !p.state.StrictPending {
 		return
 	}
-	if g := p.state.Guarantee; g != nil && g.Rule.Strict && len(p.selectStandbys(g.Rule, p.state.Primary, nil).Names) > 0 {
+	if g := p.state.Guarantee; g.Strict() && len(p.selectStandbys(g.Rule, p.state.Primary, nil).Names) > 0 {
 		if l := p.agentReport(p.state.UpPrimary()); l == nil || l.Waiting != g.ID {
 			return
 		}

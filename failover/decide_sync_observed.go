@@ -16,12 +16,14 @@ import (
 //  3. For a new primary, no standby is recorded until the conditions of rule 2 are met. Until then, it is
 //     unknown which standbys have the new primary's commits.
 func recordObservedSync(p *pass) {
-	if p.state.Operation != nil || p.state.Primary == "" || p.state.Guarantee != nil || len(p.confirmingImpostors()) > 0 {
+	steadyPrimary := p.state.Operation == nil && p.state.Primary != ""
+	if !steadyPrimary || p.state.Guarantee != nil || len(p.confirmingImpostors()) > 0 {
 		return
 	}
 	var views []cluster.SyncView
 	for _, s := range p.memberProbes(p.state.Backend(p.state.Primary)) {
-		if s.Ready && s.Role == cluster.RolePrimary && s.Timeline == p.state.Timeline && s.Sync != nil {
+		seesPrimary := s.Ready && s.Role == cluster.RolePrimary && s.Timeline == p.state.Timeline
+		if seesPrimary && s.Sync != nil {
 			views = append(views, p.withKnownBackends(*s.Sync))
 		}
 	}
@@ -32,8 +34,10 @@ func recordObservedSync(p *pass) {
 	now, next := p.withKnownBackends(cluster.SyncView{Sync: p.state.Sync}).Sync, views[0].Sync
 	agreed := !slices.ContainsFunc(views, func(v cluster.SyncView) bool { return !v.Sync.Equal(next) })
 	complete := !slices.ContainsFunc(views, func(v cluster.SyncView) bool { return !v.Complete })
+	asynchronous := next.Method == cluster.SyncNone || now.Method == cluster.SyncNone
+	mayRemoveStandbys := complete || asynchronous
 	switch {
-	case agreed && (next.Method == cluster.SyncNone || now.Method == cluster.SyncNone || complete):
+	case agreed && mayRemoveStandbys:
 	case now.Method != cluster.SyncNone && len(now.Standbys) == 0:
 		return
 	default:
@@ -91,10 +95,15 @@ func (p *pass) unreported(reported []candidate, old string) []string {
 	var missing []string
 	for _, name := range may {
 		b := p.state.Backend(name)
-		// A standby that was removed from the configuration counts as missing if pgproxy chose it. If the
-		// operator manages synchronous_standby_names, an unknown name may never have belonged to a server.
-		gone := b == nil && p.state.Guarantee != nil
-		if gone || b != nil && !has(name) && !p.coveredByCandidate(b, reported) && !p.writtenOff(b, p.state.Backend(old)) {
+		if b == nil {
+			// A standby that was removed from the configuration counts as missing if pgproxy chose it. If the
+			// operator manages synchronous_standby_names, an unknown name may never have belonged to a server.
+			if p.state.Guarantee != nil {
+				missing = append(missing, name)
+			}
+			continue
+		}
+		if !has(name) && !p.coveredByCandidate(b, reported) && !p.writtenOff(b, p.state.Backend(old)) {
 			missing = append(missing, name)
 		}
 	}
@@ -108,11 +117,17 @@ func (p *pass) unreported(reported []candidate, old string) []string {
 // meaning if b's agent is unreachable, or if it happened after the old primary went down. A standby that was
 // detached earlier for maintenance may have acknowledged commits, so a failover waits for it.
 func (p *pass) writtenOff(b, old *cluster.Backend) bool {
-	if b.Status != cluster.StatusDetached {
+	switch {
+	case b.Status != cluster.StatusDetached:
+		return false
+	case p.agentReport(b) == nil:
+		return true
+	case old == nil:
 		return false
 	}
-	known := p.in.Known.Status
-	return p.agentReport(b) == nil || old != nil && (old.Status == cluster.StatusDown || p.restored(old)) && known[b.Name].After(known[old.Name])
+	primaryLost := old.Status == cluster.StatusDown || p.restored(old)
+	detachedLater := p.in.Known.Status[b.Name].After(p.in.Known.Status[old.Name])
+	return primaryLost && detachedLater
 }
 
 // coveredByCandidate reports whether a failover can proceed without b, which cannot be promoted itself. That
@@ -123,7 +138,8 @@ func (p *pass) writtenOff(b, old *cluster.Backend) bool {
 //   - b stopped before it followed the lost primary, so it has confirmed no commit of that primary.
 func (p *pass) coveredByCandidate(b *cluster.Backend, reported []candidate) bool {
 	l, o := p.agentReport(b), p.state.Operation
-	if l == nil || l.SystemID != p.state.SystemID || b.Status == cluster.StatusDetached || l.Rebuilt {
+	reportsOldData := l != nil && l.SystemID == p.state.SystemID && !l.Rebuilt
+	if !reportsOldData || b.Status == cluster.StatusDetached {
 		// The agent's report proves nothing here. In particular, a rebuilt server may have less WAL than its
 		// old data had.
 		return false
@@ -139,8 +155,15 @@ func (p *pass) coveredByCandidate(b *cluster.Backend, reported []candidate) bool
 	continues := p.state.Continues(l.Timeline, l.End, l.History)
 	if l.Server == cluster.ServerStopped && l.Timeline < p.state.Timeline && len(p.state.History) > 0 {
 		left := p.state.History[len(p.state.History)-1]
-		return (l.WasPrimary || !continues) && has(left.Timeline, left.End)
+		neverFollowed := l.WasPrimary || !continues
+		return neverFollowed && has(left.Timeline, left.End)
 	}
-	return l.Server == cluster.ServerStandby && !eligible(b, l) && continues &&
-		(o == nil || l.Operation == o.ID && l.Detached && has(l.Timeline, l.End))
+	ineligibleStandby := l.Server == cluster.ServerStandby && !b.EligibleWith(l)
+	switch {
+	case !ineligibleStandby || !continues:
+		return false
+	case o == nil: // The failover may begin, and then compares the positions.
+		return true
+	}
+	return l.DetachedFor(o) && has(l.Timeline, l.End)
 }

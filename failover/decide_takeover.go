@@ -23,7 +23,8 @@ func (p *pass) tookOverFrom(standby, old string) bool {
 // hostOff returns verdictLost for a server that responds to no member after a takeover has continued without
 // its host. The takeover replaces the evidence of a majority.
 func hostOff(e *evidence) finding {
-	if !e.leftBehind || len(e.views) == 0 || len(e.failed()) < len(e.views) || e.answeredWithin(e.timers.HostLost(true)) {
+	respondsToNone := len(e.views) != 0 && e.allFailed() && !e.answeredWithin(e.timers.HostLost(true))
+	if !e.leftBehind || !respondsToNone {
 		return finding{}
 	}
 	return finding{verdictLost, &cause.Cause{Code: cause.LeftBehind, Member: e.agent}}
@@ -36,11 +37,13 @@ func resumeStrict(p *pass) {
 		return
 	}
 	// An upgrade discards the recorded rule, until the new primary is up.
-	if p.state.Guarantee == nil && p.in.Rule != nil && p.in.Rule.Strict && p.state.Upgrade != nil {
+	ruleDiscarded := p.state.Guarantee == nil && p.state.Upgrade != nil
+	if ruleDiscarded && p.in.Rule != nil && p.in.Rule.Strict {
 		return
 	}
-	if g := p.state.Guarantee; g != nil && g.Rule.Strict {
-		if !g.InForce || g.Num < g.Rule.Standbys || p.state.UpPrimary() == nil || p.lacksRemote(g) {
+	if g := p.state.Guarantee; g.Strict() {
+		enoughConfirm := g.InForce && g.Num >= g.Rule.Standbys && !p.lacksRemote(g)
+		if !enoughConfirm || p.state.UpPrimary() == nil {
 			return
 		}
 		// The standbys from before the takeover stay recorded for a few seconds, which is not a return.

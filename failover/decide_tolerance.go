@@ -32,8 +32,10 @@ func (p *pass) absence(member string) time.Duration {
 
 // silent reports whether a voter is not present, but is not given up yet.
 func (p *pass) silent(member string) bool {
-	return p.voter(member) && !p.in.present(member) && p.absence(member) < p.in.timers().GiveUp() &&
-		!cluster.Reports(p.in.Reports).ProcessEnded(member, p.in.Now)
+	if !p.voter(member) || p.in.present(member) {
+		return false
+	}
+	return p.absence(member) < p.in.timers().GiveUp() && !cluster.Reports(p.in.Reports).ProcessEnded(member, p.in.Now)
 }
 
 // reportsSilence reports whether a present member reports a silence for which is returns true.
@@ -99,7 +101,10 @@ func recordSilences(p *pass) {
 			}
 		}
 	}
-	if oldest >= timing.ReturnMargin && c.Known(&p.state) && p.state.Operation == nil && !slices.ContainsFunc(p.in.Voters, p.interrupted) {
+	if oldest < timing.ReturnMargin || !c.Known(&p.state) {
+		return
+	}
+	if p.state.Operation == nil && !slices.ContainsFunc(p.in.Voters, p.interrupted) {
 		p.propose(c)
 	}
 }

@@ -56,18 +56,23 @@ func (p *pass) whyCannotWrite(old *cluster.Backend, wait time.Duration) (why *ca
 	for _, m := range p.members() {
 		r := p.in.Reports[m]
 		f := r.Outcome.Failing()
-		if f != nil && p.available(m) && f.Backend == old.Name && f.Timeline == p.state.Timeline && f.Probed >= wait &&
-			p.showsFailingStorage(l, f) && (f.Storage || !f.Hangs || max(min(l.WALStalled, f.Stuck), l.WriteHangs) >= hangs) {
+		if !p.failsOn(f, old) || !p.available(m) || f.Probed < wait {
+			continue
+		}
+		mayBeBriefStall := f.Hangs && !f.Storage && max(min(l.WALStalled, f.Stuck), l.WriteHangs) < hangs
+		if p.showsFailingStorage(l, f) && !mayBeBriefStall {
 			why, began = storageCause(l, f), later(began, r.At.Add(-max(wait, time.Second)))
 		}
 	}
-	if slices.ContainsFunc(p.members(), func(m string) bool {
-		r := p.in.Reports[m]
-		return r.CommittedAfter(began) && !r.Outcome.Assumed
-	}) {
+	if slices.ContainsFunc(p.members(), func(m string) bool { return p.in.Reports[m].ProvesCommitAfter(began) }) {
 		return nil
 	}
 	return why
+}
+
+// failsOn reports whether f is a failure of write probes on b as the primary of the cluster's timeline. f may be nil.
+func (p *pass) failsOn(f *cluster.Failure, b *cluster.Backend) bool {
+	return f != nil && f.Backend == b.Name && f.Timeline == p.state.Timeline
 }
 
 // awaitsStandbyWithoutAgent reports whether commits have waited for a synchronous standby for disk_wait while
@@ -75,17 +80,22 @@ func (p *pass) whyCannotWrite(old *cluster.Backend, wait time.Duration) (why *ca
 // stay blocked. Whether a standby can be promoted safely is checked separately (S5).
 func (p *pass) awaitsStandbyWithoutAgent(old *cluster.Backend) bool {
 	waits := func(s *memberProbe) bool { return s.CommitWaits }
-	if p.state.Guarantee == nil || p.agentReport(old) != nil && p.memberError(old.Name) == "" || p.in.timers().DiskWait() == 0 || !slices.ContainsFunc(p.views[old.Name].probes, waits) {
+	agentAvailable := p.agentReport(old) != nil && p.memberError(old.Name) == ""
+	ruleEnabled := p.state.Guarantee != nil && p.in.timers().DiskWait() != 0
+	if !ruleEnabled || agentAvailable || !slices.ContainsFunc(p.views[old.Name].probes, waits) {
 		return false
 	}
 	stuck := false
 	for _, m := range p.members() {
 		r := p.in.Reports[m]
-		if r.CommittedAfter(p.in.Now.Add(-p.in.timers().DiskWait())) && !r.Outcome.Assumed {
+		if r.ProvesCommitAfter(p.in.Now.Add(-p.in.timers().DiskWait())) {
 			return false
 		}
 		f := r.Outcome.Failing()
-		stuck = stuck || f != nil && p.available(m) && f.Backend == old.Name && f.Step == cluster.StepCommit && f.Stuck >= p.in.timers().DiskWait()
+		commitFails := f != nil && f.Backend == old.Name && f.Step == cluster.StepCommit
+		if commitFails && p.available(m) && f.Stuck >= p.in.timers().DiskWait() {
+			stuck = true
+		}
 	}
 	return stuck
 }
@@ -104,11 +114,14 @@ func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
 		// The server reported a storage error that the agent does not see. The error may affect only the
 		// probe, for example if a library of its role is missing or the disk for temporary files is full. It
 		// therefore counts only if no client can write either.
-		return (f.Step != cluster.StepLogin || f.SQLState == pgerrcode.DiskFull) && !p.clientsWrite()
+		concernsWrites := f.Step != cluster.StepLogin || f.SQLState == pgerrcode.DiskFull
+		return concernsWrites && !p.clientsWrite()
 	case f.Hangs && l.WriteHangs >= timing.OutageAfter:
 		return !p.clientsWrite()
 	case f.Hangs:
-		return f.Step != cluster.StepLogin && l.Server == cluster.ServerPrimary && l.WALStalled >= timing.OutageAfter && (f.LSN == 0 || l.End < f.LSN)
+		flushesHang := l.Server == cluster.ServerPrimary && l.WALStalled >= timing.OutageAfter
+		probeFlushed := f.LSN != 0 && l.End >= f.LSN
+		return f.Step != cluster.StepLogin && flushesHang && !probeFlushed
 	}
 	// A server that keeps crashing and restarting because of a disk error rejects logins with "cannot connect
 	// now".
@@ -119,7 +132,8 @@ func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
 func (p *pass) clientsWrite() bool {
 	return slices.ContainsFunc(p.members(), func(m string) bool {
 		o := p.in.Reports[m].Outcome
-		return p.available(m) && o != nil && o.Wrote > 0 && o.Wrote < p.in.timers().DiskWait()
+		wroteRecently := o != nil && o.Wrote > 0 && o.Wrote < p.in.timers().DiskWait()
+		return p.available(m) && wroteRecently
 	})
 }
 
@@ -150,10 +164,11 @@ func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) []string
 func (p *pass) membersCutFrom(old *cluster.Backend, wait time.Duration) (cut []string) {
 	e := p.evidence(old, p.views[old.Name].probes)
 	fails := func(v *memberView) bool {
-		return !v.answers && (v.unacknowledged >= wait || v.refused && v.unanswered >= wait && v.probeAge < e.runningFor)
+		blocked := v.unacknowledged >= wait || e.refusesWhileRunning(v, wait)
+		return !v.answers && blocked
 	}
 	failing := e.members(fails)
-	if e.local == nil || e.local.Server != cluster.ServerPrimary || e.runningFor < wait {
+	if !e.hasRunFor(wait) || e.local.Server != cluster.ServerPrimary {
 		return nil
 	}
 	addresses := p.writeAddresses()
@@ -197,7 +212,7 @@ func (p *pass) reachedByMajority(b *cluster.Backend) bool {
 	addresses := p.writeAddresses()
 	return len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a cluster.Address) bool {
 		l := p.in.Reports[v.failed[0]].Link(a.Address)
-		return l == nil || l.Carrier && l.Gateway
+		return l == nil || l.Online()
 	})
 }
 
@@ -209,7 +224,8 @@ func (p *pass) whyNotReplaced(old *cluster.Backend, best *candidate, candidates 
 		return nil
 	}
 	unusable := p.whyUnusable(old) != nil && !p.views[old.Name].down && !p.diskHangs(old)
-	if c := p.repeatedFailover(); c != nil && (unusable || p.storageErrorWhileDown(old) != "") {
+	mayRecur := unusable || p.storageErrorWhileDown(old) != ""
+	if c := p.repeatedFailover(); c != nil && mayRecur {
 		command := "promote NODE"
 		// The primary is down, so suggest detach. The promote command starts a switchover, which needs a
 		// running primary.
@@ -263,7 +279,8 @@ func (p *pass) repeatsFailure(last *cluster.Change) bool {
 		began = o.Since
 	}
 	unusable := cause.Of(last.Cause, last.Reason).Is(cause.CannotWrite, cause.DownAndCannotWrite, cause.Unreachable)
-	return (last.Kind == cluster.Failover || last.Kind == cluster.Switchover) && unusable && began.Sub(last.At) < repeatWindow
+	byPromotion := last.Kind == cluster.Failover || last.Kind == cluster.Switchover
+	return byPromotion && unusable && began.Sub(last.At) < repeatWindow
 }
 
 // storageErrorWhileDown returns the storage error of a primary that is down, or "" if there is none. For
@@ -303,12 +320,18 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	if unheard && p.standbysReachedBy(p.membersCutFrom(primary, p.in.timers().PathLost())) != nil {
 		return true
 	}
-	return p.cutFromClients(primary, p.in.timers().PathLost()) != nil || p.in.timers().DiskWait() > 0 && p.whyCannotWrite(primary, 0) != nil
+	if p.cutFromClients(primary, p.in.timers().PathLost()) != nil {
+		return true
+	}
+	return p.watchesWrites() && p.whyCannotWrite(primary, 0) != nil
 }
 
 // storageFails reports whether the old primary of a switchover cannot write its files, and so cannot be
 // expected to shut down cleanly.
 func (p *pass) storageFails(o *cluster.Operation) bool {
+	if o.Forced {
+		return true
+	}
 	old := p.state.Backend(o.Old)
-	return o.Forced || p.state.Format >= cluster.Release101 && !p.state.OnDisk(old.Name) && p.whyCannotWrite(old, 0) != nil
+	return p.state.Format >= cluster.Release101 && !p.state.OnDisk(old.Name) && p.whyCannotWrite(old, 0) != nil
 }

@@ -11,8 +11,8 @@ import (
 // stays in State.Restart, and so prevents further ones.
 func restartUpdatedServers(p *pass) {
 	r := p.state.Restart
-	if !p.managed() || p.state.Operation != nil || r != nil && r.Standby != "" ||
-		slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool { return p.awaitsReport(b.Name) }) {
+	reportDue := func(b *cluster.Backend) bool { return p.awaitsReport(b.Name) }
+	if !p.mayIntervene() || p.state.RestartingStandby() || slices.ContainsFunc(p.activeBackends(), reportDue) {
 		return
 	}
 	reports, why := p.presentReports(), &cause.Cause{Code: cause.Updated}

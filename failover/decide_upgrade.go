@@ -11,10 +11,10 @@ import (
 // whyNoUpgrade returns the reason to abort an upgrade in PhaseCheckpoint, or "". A switchover continues in these
 // cases, because it may be the remedy.
 func (p *pass) whyNoUpgrade(o *cluster.Operation) string {
-	if l := p.agentReport(p.state.Backend(o.Old)); l != nil && l.Operation == o.ID && l.Failed != "" {
+	if l := p.agentReport(p.state.Backend(o.Old)); l.ReportsOn(o) && l.Failed != "" {
 		return l.Failed
 	}
-	if p.state.Outage != nil || p.storageFails(o) {
+	if p.writesFail(o) {
 		return "writes are failing on " + o.Old
 	}
 	return ""
@@ -23,8 +23,8 @@ func (p *pass) whyNoUpgrade(o *cluster.Operation) string {
 // crashedInUpgrade reports whether the old primary of the upgrade in progress has stopped without a clean shutdown.
 func (p *pass) crashedInUpgrade() bool {
 	l := p.agentReport(p.state.Backend(p.state.Operation.Old))
-	return p.state.Upgrading() != nil && p.state.Format >= cluster.Release120 && l != nil && l.SystemID != 0 && !l.Clean &&
-		(l.Server == cluster.ServerStopped || l.Server == cluster.ServerBusy)
+	controlShowsCrash := l.Crashed() && l.SystemID != 0
+	return p.state.Upgrading() != nil && p.state.Format >= cluster.Release120 && controlShowsCrash
 }
 
 // consumerWait is how much longer than hold.drain an upgrade waits for the consumers of logical slots. Many confirm
@@ -36,7 +36,8 @@ const consumerWait = 11 * time.Second
 func (p *pass) awaitsConsumers(o *cluster.Operation) bool {
 	l := p.agentReport(p.state.Backend(o.Old))
 	consumed := l != nil && l.Logical != nil && l.Logical.Consumed == o.ID
-	return o.Kind == cluster.MajorUpgrade && len(p.state.Logical.Names()) > 0 && !consumed && p.timeInPhase() < p.in.Drain+consumerWait
+	upgradesSlots := o.Kind == cluster.MajorUpgrade && len(p.state.Logical.Names()) > 0
+	return upgradesSlots && !consumed && p.timeInPhase() < p.in.Drain+consumerWait
 }
 
 // finishConvertPhase commits an upgrade whose conversion has succeeded, and rolls back any other (S14). The old
@@ -96,6 +97,9 @@ func (p *pass) awaitsFirstRebuild(b *cluster.Backend) bool {
 		return false
 	}
 	first := p.state.Backend(old.Standby)
-	return first != nil && first.Rebuild && first.Status != cluster.StatusDetached && (first.Recovery == nil || first.Recovery.Failed == "") &&
-		!p.in.agentGone(first.Agent)
+	if first == nil || !first.AwaitsRebuild() {
+		return false
+	}
+	failed := first.Rebuilding() && first.Recovery.Failed != ""
+	return !failed && !p.in.agentGone(first.Agent)
 }

@@ -25,6 +25,12 @@ type backendView struct {
 // present reports whether a member's last report is recent enough to consider the member reachable.
 func (in *Input) present(member string) bool { return in.Now.Before(in.goneAt(member)) }
 
+// awaitsFirstReport reports whether a member has not reported to this leader, and still has time to do so.
+func (in *Input) awaitsFirstReport(member string) bool {
+	_, reported := in.Reports[member]
+	return !reported && in.present(member)
+}
+
 // goneAt returns the time at which a member counts as unreachable unless it reports again.
 func (in *Input) goneAt(member string) time.Time {
 	if r, ok := in.Reports[member]; ok {
@@ -84,14 +90,16 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 		l.down = l.finding.down()
 	} else {
 		// Another tool handles the failover and may already have performed it, so failed probes are enough.
-		l.down = len(l.failed) >= p.majority() && (failures > p.in.Retries || refused >= 2)
+		confirmed := failures > p.in.Retries || refused >= 2
+		l.down = len(l.failed) >= p.majority() && confirmed
 		if l.down && refused == 0 {
 			e := p.evidence(b, l.probes)
 			l.down = e.majority(len(e.members(func(v *memberView) bool { return v.unanswered >= e.timers.GiveUp() })))
 		}
 	}
+	responds := ready != nil || alive != nil
 	switch {
-	case l.down || ready == nil && alive == nil:
+	case l.down || !responds:
 		if worst != nil {
 			l.obs = worst.observation()
 		} else {
@@ -269,7 +277,7 @@ func (p *pass) agentReport(b *cluster.Backend) *cluster.Local {
 	if b == nil || b.Agent == "" || !p.in.present(b.Agent) {
 		return nil
 	}
-	if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name {
+	if l := p.in.Reports[b.Agent].Local; l.Describes(b) {
 		return l
 	}
 	return nil
@@ -284,9 +292,7 @@ func (p *pass) agentReport(b *cluster.Backend) *cluster.Local {
 func (p *pass) backendsToProbe() []string {
 	var names []string
 	for _, b := range p.activeBackends() {
-		l := p.views[b.Name]
-		comesUp := b.Name == p.state.Primary && b.Status == cluster.StatusDown && l.reached > 0 && len(l.failed) > 0
-		if comesUp || p.standbyReportsStale(b) || b.Status != cluster.StatusDown && !l.down && (len(l.failed) > 0 || b.Name == p.state.Primary && p.agentJustSilent(b)) {
+		if p.suspected(b) || p.standbyReportsStale(b) || p.primaryComesUp(b) {
 			names = append(names, b.Name)
 		}
 	}
@@ -294,6 +300,24 @@ func (p *pass) backendsToProbe() []string {
 		names = append(names, o.Target)
 	}
 	return names
+}
+
+// suspected reports whether b shows a sign of failure, but is not down yet.
+func (p *pass) suspected(b *cluster.Backend) bool {
+	switch v := p.views[b.Name]; {
+	case b.Status == cluster.StatusDown || v.down:
+		return false
+	case len(v.failed) > 0:
+		return true
+	}
+	return b.Name == p.state.Primary && p.agentJustSilent(b)
+}
+
+// primaryComesUp reports whether b is the primary and is down, but responds to some of the members again.
+func (p *pass) primaryComesUp(b *cluster.Backend) bool {
+	v := p.views[b.Name]
+	respondsToSome := v.reached > 0 && len(v.failed) > 0
+	return b.Name == p.state.Primary && b.Status == cluster.StatusDown && respondsToSome
 }
 
 // standbyReportsStale reports whether the primary b has just gone down and some standby's agent has not

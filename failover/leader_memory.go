@@ -107,20 +107,21 @@ func (k Known) Learn(before, now *cluster.State, at time.Time) Known {
 		k.Promoted = at
 	}
 	a, b := before.Operation, now.Operation
-	another := (a == nil) != (b == nil) || a != nil && a.ID != b.ID
-	if another {
+	inOperation := a != nil || b != nil
+	if inOperation && !sameOperation(a, b) {
 		k.Began, k.Fetching = at, time.Time{}
 	}
-	if b != nil && b.CatchUp != nil && b.CatchUp.Limited && k.Fetching.IsZero() {
+	limitedCatchUp := b != nil && b.CatchUp != nil && b.CatchUp.Limited
+	if limitedCatchUp && k.Fetching.IsZero() {
 		k.Fetching = at.Add(fetchLimit(b.CatchUp))
 	}
-	if another || a != nil && (a.Phase != b.Phase || a.Candidate != b.Candidate) {
+	if inOperation && !sameStep(a, b) {
 		k.Phase = at
 	}
 	switch {
 	case now.Primary != "":
 		k.OldStarts = time.Time{}
-	case a != nil && a.Kind == cluster.Failover && (b == nil || b.ID != a.ID):
+	case a.Is(cluster.Failover) && !sameOperation(a, b):
 		k.OldStarts = at
 	}
 	status := make(map[string]time.Time, len(now.Backends))
@@ -194,7 +195,9 @@ func lastSeenWALEnd(s *cluster.State, reports map[string]cluster.Reported) clust
 func lastWALMessage(s *cluster.State, reports map[string]cluster.Reported) (last time.Time) {
 	for _, r := range reports {
 		for i := range r.Probes {
-			if p := &r.Probes[i]; p.Backend != s.Primary && p.Evidence != nil && p.Evidence.Heard > 0 && r.At.Add(-p.Evidence.Heard).After(last) {
+			p := &r.Probes[i]
+			standbyHeard := p.Backend != s.Primary && p.Evidence != nil && p.Evidence.Heard > 0
+			if standbyHeard && r.At.Add(-p.Evidence.Heard).After(last) {
 				last = r.At.Add(-p.Evidence.Heard)
 			}
 		}
@@ -220,7 +223,7 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 	for i := range s.Backends {
 		b := &s.Backends[i]
 		l := reports[b.Agent].Local
-		if b.Agent == "" || l != nil && l.Backend != b.Name {
+		if b.Agent == "" || !l.Describes(b) {
 			l = nil
 		}
 		if l != nil && l.Postmaster == cluster.PostmasterRunning {
@@ -237,10 +240,12 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 		if log, ok := k.Logs[b.Name]; ok && s.Continues(log.Timeline, log.End, log.History) {
 			logs[b.Name] = log
 		}
-		if l != nil && l.SystemID == s.SystemID && s.Continues(l.Timeline, l.End, l.History) &&
-			(l.End > logs[b.Name].End || b.Name == s.Primary && l.Server == cluster.ServerPrimary) {
-			logs[b.Name] = Log{l.Timeline, l.End, l.History}
-			if b.Name == s.Primary && l.Server == cluster.ServerPrimary {
+		if l != nil && l.SystemID == s.SystemID && s.Continues(l.Timeline, l.End, l.History) {
+			runningPrimary := b.Name == s.Primary && l.Server == cluster.ServerPrimary
+			if runningPrimary || l.End > logs[b.Name].End {
+				logs[b.Name] = Log{l.Timeline, l.End, l.History}
+			}
+			if runningPrimary {
 				k.Pace = k.Pace.next(b.Name, reports[b.Agent].At.Add(-l.Age), l.End)
 			}
 		}
@@ -254,7 +259,8 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 		k.Heard = heard
 	}
 	for name, log := range logs {
-		if o := s.Operation; name != s.LastPrimary() && (o == nil || name == o.Target) && log.End > k.Logs[name].End {
+		awaited := s.Operation == nil || name == s.Operation.Target
+		if name != s.LastPrimary() && awaited && log.End > k.Logs[name].End {
 			k.Received = at
 		}
 	}
@@ -266,7 +272,7 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 // primary running as a primary on the recorded timeline.
 func (k Known) trackPrimaryServer(s *cluster.State, reports map[string]cluster.Reported) Known {
 	if b := s.Backend(s.Primary); b != nil {
-		if o, ok := cluster.Reports(reports).LastReady(b); ok && o.Role == cluster.RolePrimary && o.SystemID == s.SystemID && s.TimelineFor(o) == s.Timeline {
+		if o, ok := cluster.Reports(reports).LastReady(b); ok && o.Role == cluster.RolePrimary && s.OnTimeline(o.SystemID, s.TimelineFor(o)) {
 			k.PrimaryServer = identityOf(o)
 		}
 	}
@@ -279,7 +285,7 @@ func (k Known) trackFence(s *cluster.State, reports map[string]cluster.Reported,
 	if b := s.Backend(s.Primary); b != nil {
 		l = reports[b.Agent].Local
 	}
-	switch fenced := l != nil && l.Fenced && l.Server != cluster.ServerPrimary; {
+	switch fenced := l.StillFenced(); {
 	case fenced && k.Fenced.IsZero():
 		k.Fenced = at
 	case !fenced && !k.Fenced.IsZero():

@@ -21,10 +21,12 @@ type loginTurn struct {
 // next returns the member that should test a login to b now. It returns false if no login is due. If a login
 // gets no response, the next member tries after one health interval.
 func (l loginTurn) next(in *Input, b *cluster.Backend) (loginTurn, bool) {
-	if b.Status == cluster.StatusDetached || b.Status == cluster.StatusRecovering {
+	if !b.Active() {
 		return l, false
 	}
-	if age := in.Now.Sub(l.at); age < loginEvery && (age < in.Interval || !in.loginFailed(l.member, b.Name)) {
+	age := in.Now.Sub(l.at)
+	retryDue := age >= in.Interval && in.loginFailed(l.member, b.Name)
+	if age < loginEvery && !retryDue {
 		return l, false
 	}
 	reachable := slices.DeleteFunc(slices.Sorted(slices.Values(in.Voters)), func(m string) bool {

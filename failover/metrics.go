@@ -48,7 +48,9 @@ func (m *metrics) observe(s *cluster.State) {
 	m.trouble.Reset()
 	for i := range s.Backends {
 		b, value := &s.Backends[i], 0.0
-		if s.Problem(b.Name) != nil || b.Name == s.Primary && (b.Status == cluster.StatusDown || s.Outage != nil) {
+		takesWrites := b.Status != cluster.StatusDown && s.Outage == nil
+		failingPrimary := b.Name == s.Primary && !takesWrites
+		if s.Problem(b.Name) != nil || failingPrimary {
 			value = 1
 		}
 		m.trouble.WithLabelValues(b.Name).Set(value)

@@ -187,7 +187,9 @@ func (r *Reconciler) reconcile(ctx context.Context, since time.Time) time.Durati
 // recheckAfter returns how long the decision d stays valid if no report or state changes. In a healthy
 // cluster, that is the time until the first member would count as unreachable.
 func (in *Input) recheckAfter(d Decision) time.Duration {
-	if len(d.Commands) > 0 || len(d.Probe) > 0 || d.Waiting != "" || in.State.Operation != nil || in.State.Outage != nil || len(d.Stalled) > 0 {
+	acts := len(d.Commands) > 0 || len(d.Probe) > 0 || in.State.Operation != nil
+	degraded := d.Waiting != "" || in.State.Outage != nil || len(d.Stalled) > 0
+	if acts || degraded {
 		return tick
 	}
 	for _, r := range in.Reports {
@@ -278,7 +280,8 @@ func logLevel(c cluster.Command) slog.Level {
 			return slog.LevelWarn
 		}
 	case cluster.KindTrouble:
-		if !c.Off && (c.Reason != "" || c.Cause != nil) {
+		describesProblem := c.Reason != "" || c.Cause != nil
+		if !c.Off && describesProblem {
 			return slog.LevelWarn
 		}
 	case cluster.KindUnknown, cluster.KindConfigure, cluster.KindSetRole, cluster.KindAdoptPrimary,
