@@ -154,8 +154,9 @@ auth:
 #   pools together. Range: 0 to 262143; the default, 0, means no limit.
 # - `agent`: The name of the member on the server's host. Without it, pgproxy does not manage the
 #   server.
-# - `failover_priority`: Among standbys with the same WAL, a failover promotes the one with the
-#   highest priority. The synchronous role and the read address return to it, too. A server with
+# - `failover_priority`: Among standbys that have the same WAL and are otherwise equally suitable
+#   (docs/failover.md), a failover promotes the one with the highest priority. The synchronous
+#   role and the read address return to the standby with the highest priority. A server with
 #   priority 0 is never promoted automatically, and is synchronous only as a last resort of
 #   `strict`. It serves reads and follows the primary. Range: 0 to 1000; default 1.
 # - `synchronous`: Set it to `false` to keep `failover.synchronous` from choosing this server. It
@@ -202,7 +203,7 @@ monitor:
   # `scram-sha-256`, `md5` or `password`. A server is verified if `backend_tls` checks its
   # certificate or if it is reached by a Unix socket. With `md5` or `password`, a host that takes
   # over a server's address can obtain the monitor password, and then all password verifiers.
-  # Empty means `scram-sha-256`; docs/upgrades.md describes an exception for old installations.
+  # Empty means `scram-sha-256`; docs/old-releases.md has an exception for old installations.
   require_auth: ""
 
 # Health checks. Each member probes every server over a persistent connection. To test logins too,
@@ -252,8 +253,9 @@ pool:
   # 1 to 100000.
   statements: 500
   # Rules that make pgproxy prepare the reads that clients send again and again as unnamed
-  # statements, so that the server need not parse and plan them each time (docs/pooling.md). It
-  # needs transaction mode and pgproxy's event trigger. The first matching rule applies. `user` and
+  # statements, so that the server need not parse and plan them each time
+  # (docs/automatic-preparation.md). They need transaction mode and pgproxy's event trigger.
+  # The first matching rule applies. `user` and
   # `database` are regular expressions (RE2) that must match the whole name; an omitted one matches
   # everything, so `[{}]` covers all sessions. A statement in which a regular expression of `except`
   # matches is not prepared. With `constants: true`, simple queries that differ only in their values

@@ -38,6 +38,33 @@ type referenceEntry struct {
 	below       []string // following lines that have no explanation of their own, such as list items
 }
 
+// hasDefault reports whether the entry's value is the default of its key.
+func (e *referenceEntry) hasDefault() bool {
+	isExample := e.optional && exampleKeys[e.path]
+	return e.value != "" && !isExample
+}
+
+// example returns the key and the lines below it, indented as a code block.
+func (e *referenceEntry) example() string {
+	key := e.path[strings.LastIndexByte(e.path, '.')+1:]
+	return "    " + key + ":\n    " + strings.Join(e.below, "\n    ")
+}
+
+// paragraphs returns the text of the explanation, followed by the items of its list, each as one line.
+func (e *referenceEntry) paragraphs() (all []string) {
+	for paragraph := range strings.SplitSeq(strings.Join(e.explanation, "\n"), "\n- ") {
+		all = append(all, strings.Join(strings.Fields(paragraph), " "))
+	}
+	return all
+}
+
+// splitReference returns the introduction of pgproxy.yaml without its comment signs, and the entries.
+func splitReference(text string) (string, []*referenceEntry) {
+	introduction, rest, _ := strings.Cut(text, "\n\n")
+	_, introduction, _ = strings.Cut(introduction, "\n#\n") // The first paragraph describes only the file itself.
+	return regexp.MustCompile(`(?m)^# ?`).ReplaceAllString(introduction, ""), referenceEntries(rest)
+}
+
 // referenceEntries splits the part of pgproxy.yaml after its introduction into entries.
 func referenceEntries(text string) (all []*referenceEntry) {
 	var explanation []string
@@ -74,14 +101,13 @@ func referenceEntries(text string) (all []*referenceEntry) {
 
 // referencePage renders the explanations and values in pgproxy.yaml as Markdown.
 func referencePage(text string) string {
-	introduction, rest, _ := strings.Cut(text, "\n\n")
-	_, introduction, _ = strings.Cut(introduction, "\n#\n") // The first paragraph describes only the file itself.
+	introduction, entries := splitReference(text)
 	var b strings.Builder
 	b.WriteString("# Configuration reference\n\n<!-- Generated from configs/pgproxy.yaml by `make docs`. -->\n\n" +
 		"This page lists every key of `pgproxy.yaml`. See [Configuration](configuration.md) for how to check and\n" +
 		"reload the file.\n\n")
-	b.WriteString(regexp.MustCompile(`(?m)^# ?`).ReplaceAllString(introduction, "") + "\n")
-	for _, e := range referenceEntries(rest) {
+	b.WriteString(introduction + "\n")
+	for _, e := range entries {
 		heading := "###"
 		if e.indent == 0 {
 			heading = "##"
@@ -90,13 +116,11 @@ func referencePage(text string) string {
 		b.WriteString("\n" + heading + " " + e.path + "\n\n" + pageName.ReplaceAllString(explanation, "[$1]($1)") + "\n")
 		switch {
 		case e.below != nil:
-			key := e.path[strings.LastIndexByte(e.path, '.')+1:]
-			b.WriteString("\nExample:\n\n    " + key + ":\n    " + strings.Join(e.below, "\n    ") + "\n")
-		case e.value == "":
-		case e.optional && exampleKeys[e.path]:
-			b.WriteString("\nExample: `" + e.value + "`\n")
-		default:
+			b.WriteString("\nExample:\n\n" + e.example() + "\n")
+		case e.hasDefault():
 			b.WriteString("\nDefault: `" + e.value + "`\n")
+		case e.value != "":
+			b.WriteString("\nExample: `" + e.value + "`\n")
 		}
 	}
 	return b.String()
@@ -105,5 +129,6 @@ func referencePage(text string) string {
 // exampleKeys are the commented-out keys whose value in pgproxy.yaml is an example. TestReferenceIsComplete
 // checks that the values of the others are defaults.
 var exampleKeys = map[string]bool{
-	"on_event[].command": true, "routes[].pool": true, "clusters[].name": true, "name": true, "agent.data_directory": true, "agent.storage": true, "watchdog.listen": true, "watchdog.secret_file": true,
+	"on_event[].command": true, "routes[].pool": true, "clusters[].name": true, "name": true, "failover.patroni.urls": true,
+	"agent.data_directory": true, "agent.storage": true, "watchdog.listen": true, "watchdog.secret_file": true,
 }

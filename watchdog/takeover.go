@@ -177,7 +177,7 @@ func (w *Watchdog) situation(n *node) (takeover.Situation, error) {
 	case err != nil:
 		return takeover.Situation{}, fmt.Errorf("read data_dir: %w", err)
 	case state.Format < cluster.Release101:
-		return takeover.Situation{}, errors.New("a member of this cluster may run a release before 1.0.1, which cannot rejoin after a takeover; see docs/upgrades.md for the manual steps")
+		return takeover.Situation{}, errors.New("a member of this cluster may run a release before 1.0.1, which cannot rejoin after a takeover; see docs/old-releases.md for the manual steps")
 	}
 	report := w.report()
 	forClients := slices.DeleteFunc(slices.Clone(report.Links), func(l cluster.Link) bool { return l.Replication })

@@ -2,12 +2,14 @@ package main
 
 import (
 	"fmt"
+	"os/exec"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/test/document"
 )
 
@@ -30,14 +32,43 @@ func TestCommandReferencePage(t *testing.T) {
 			}
 		}
 	}
-	page := commandReferenceIntroduction + index.String() + sections.String()
-	for _, want := range []string{"\n## pgproxy promote\n", "`--accept-loss`", "\n## pgproxy watchdog add\n"} {
+	page := commandReferenceIntroduction + index.String() + commonOptions(t, root) + sections.String()
+	for _, want := range []string{"\n## pgproxy promote\n", "`--accept-loss`", "--token-file string", "invalid command line", "\n## pgproxy watchdog add\n"} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the generated page does not contain %q", want)
 		}
 	}
 	if err := document.Check("../../docs/commands.md", page); err != nil {
 		t.Error(err)
+	}
+}
+
+// commonOptions returns the section with the exit statuses, and the options that all operator commands inherit.
+func commonOptions(t *testing.T, root *cobra.Command) string {
+	// root only lists the operator commands, so their common options come from a program that runs them.
+	program, err := build.Program(t.Context(), t.TempDir(), "pgproxy-pcp", build.Options{Static: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	help, err := exec.CommandContext(t.Context(), program, "status", "--help").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var b strings.Builder
+	b.WriteString("\n## Common options and exit status\n\n")
+	_, usage, _ := strings.Cut(root.Long, "\n\n") // The first paragraph describes the product.
+	writeHelpText(&b, usage)
+	_, options, _ := strings.Cut(string(help), "\nGlobal Flags:\n")
+	return b.String() + "The operator commands have these options:\n\n```\n" + options + "```\n"
+}
+
+// writeHelpText writes a help text as Markdown paragraphs.
+func writeHelpText(b *strings.Builder, help string) {
+	for paragraph := range strings.SplitSeq(help, "\n\n") {
+		if strings.HasPrefix(paragraph, " ") || strings.Contains(paragraph, "\n ") { // It has a layout of its own.
+			paragraph = "```\n" + paragraph + "\n```"
+		}
+		b.WriteString(paragraph + "\n\n")
 	}
 }
 
@@ -48,12 +79,7 @@ func describeCommand(b *strings.Builder, cmd *cobra.Command) {
 		text = cmd.Short + "."
 	}
 	fmt.Fprintf(b, "\n## %s\n\n    %s\n\n", cmd.CommandPath(), cmd.UseLine())
-	for paragraph := range strings.SplitSeq(text, "\n\n") {
-		if strings.HasPrefix(paragraph, " ") || strings.Contains(paragraph, "\n ") { // It has a layout of its own.
-			paragraph = "```\n" + paragraph + "\n```"
-		}
-		b.WriteString(paragraph + "\n\n")
-	}
+	writeHelpText(b, text)
 	if len(cmd.Aliases) > 0 {
 		fmt.Fprintf(b, "Aliases: `%s`.\n\n", strings.Join(cmd.Aliases, "`, `"))
 	}

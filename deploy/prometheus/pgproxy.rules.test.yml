@@ -15,7 +15,7 @@ tests:
           - exp_labels: {job: pg, backend: h1, severity: critical}
             exp_annotations:
               summary: Writes fail on h1
-              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
+              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#writes_fail
 
   - name: a healthy cluster does not hide the outage of another one
     interval: 1m
@@ -37,7 +37,7 @@ tests:
           - exp_labels: {job: pg, backend: h3, severity: warning}
             exp_annotations:
               summary: "h3 is detached for longer than expected"
-              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#problems
+              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#detached
 
   - name: a failover fires at once and for ten minutes, but a switchover does not
     interval: 1m
@@ -71,7 +71,7 @@ tests:
           - exp_labels: {job: pg, backend: h2, severity: info}
             exp_annotations:
               summary: h2 is missing a prerequisite for failover
-              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#notes
+              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#unprepared
 
   - name: the alerts keep their names and labels
     interval: 1m
@@ -194,7 +194,7 @@ tests:
           - exp_labels: {job: pg, address: 10.77.0.100, severity: critical}
             exp_annotations:
               summary: 10.77.0.100 is not held by exactly one member
-              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#metrics
+              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#address-not-held
 
   - name: one member stops, and then the last target vanishes; other programs are ignored
     interval: 1m

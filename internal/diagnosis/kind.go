@@ -42,7 +42,6 @@ type Alert struct {
 	Level   string // value of the label severity
 	For     string // how long the finding must last, as a Prometheus duration; empty to fire at once
 	Summary string // $backend and $member stand for the labels
-	Runbook string // page of the manual; empty for the table of problems or notes
 }
 
 // unchanged is the public form of a detail that a rule composes only from fixed phrases, names and addresses.

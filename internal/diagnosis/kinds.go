@@ -50,7 +50,7 @@ var Kinds = []Kind{
 	{
 		Name: "certificate_rejected", Text: "a certificate fails verification on %s", Public: unchanged,
 		Meaning: "The certificate of a server or an LDAP server has expired, has an unknown CA or names another host. New connections fail, or use no TLS if `backend_tls.mode` is `prefer`.",
-		Remedy:  "[Install a valid certificate](security.md#expiring-certificates) and reload that server, or correct the file of CAs.",
+		Remedy:  "[Install a valid certificate](security-details.md#expiring-certificates) and reload that server, or correct the file of CAs.",
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "A certificate for $backend$member fails verification"},
 	},
 	{
@@ -106,7 +106,7 @@ var Kinds = []Kind{
 		Name: "split_brain", Public: public.Text,
 		Meaning: "Both DRBD disks have been written to independently.",
 		Remedy:  "See [Split brain](drbd.md#split-brain).",
-		Alert:   Alert{Level: "warning", For: "1m", Summary: "The DRBD disk of $backend has a split brain", Runbook: "docs/drbd.md#split-brain"},
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "The DRBD disk of $backend has a split brain"},
 	},
 	{
 		Name:    "disk_behind",
@@ -118,11 +118,11 @@ var Kinds = []Kind{
 		Name:    "disk_aside",
 		Meaning: "A streaming standby has replaced the DRBD server. The DRBD disk is kept unchanged.",
 		Remedy:  "[Move back to DRBD](drbd.md#returning-to-drbd), or remove those two hosts from the configuration.",
-		Alert:   Alert{Level: "warning", For: "5m", Summary: "A standby has replaced the DRBD server, and the disk of $backend is unused", Runbook: "docs/drbd.md#returning-to-drbd"},
+		Alert:   Alert{Level: "warning", For: "5m", Summary: "A standby has replaced the DRBD server, and the disk of $backend is unused"},
 	},
 	{
 		Name: "impostor", Public: public.Always("an unknown server streams with the slot or the name of a standby " + public.Hidden),
-		Meaning: "An [unknown server](replication.md#standby-identity) streams with a standby's name or slot.",
+		Meaning: "An [unknown server](replication-details.md#standby-identity) streams with a standby's name or slot.",
 		Remedy:  "Stop that server, or give it its own name and slot.",
 		Alert:   Alert{Level: "warning", Summary: "An unknown server streams from $backend with the slot or the name of a standby"},
 	},
@@ -149,14 +149,14 @@ var Kinds = []Kind{
 		Name:    "strict_suspended",
 		Meaning: "A [takeover](two-hosts.md#taking-over) or a [major upgrade](upgrades.md#postgresql-major-upgrade) has suspended `failover.synchronous: strict`, so commits do not wait for a standby.",
 		Remedy:  "Bring a standby back.",
-		Alert:   Alert{Level: "warning", For: "1m", Summary: "A takeover or an upgrade has suspended strict replication", Runbook: "docs/two-hosts.md#taking-over"},
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "A takeover or an upgrade has suspended strict replication"},
 	},
 	{
 		Name: "two_hosts_unready", Public: public.Text,
 		Text:    "watchdog.two_hosts would not work if the other host failed: %s",
 		Meaning: "The members differ in [`watchdog.two_hosts`](two-hosts.md), a fence agent has failed, or one of two members cannot write to its `data_dir`.",
 		Remedy:  "Correct the configuration, or repair the device or the disk.",
-		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member could not continue if the other host failed", Runbook: "docs/two-hosts.md#fencing"},
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member could not continue if the other host failed"},
 	},
 	{
 		Name: "site_majority", Public: unchanged,
@@ -343,7 +343,7 @@ var Kinds = []Kind{
 		Text:    "its host may sort text in another order than the indexes, so queries can miss rows and unique indexes can admit duplicates: %s",
 		Meaning: "The primary's C library or ICU has another version of a collation than the one with which the indexes were built.",
 		Remedy:  "Switch over to a standby that matches, or [rebuild the indexes](upgrades.md#upgrading-the-operating-system) and record the new version.",
-		Alert:   Alert{Level: "critical", Summary: "The indexes on $backend were built with another collation version", Runbook: "docs/upgrades.md#upgrading-the-operating-system"},
+		Alert:   Alert{Level: "critical", Summary: "The indexes on $backend were built with another collation version"},
 	},
 	{
 		Name:    "primary_lacks",
@@ -357,7 +357,7 @@ var Kinds = []Kind{
 		Text:    "its host does not match the databases, so a failover prefers another standby: %s; give the host the same packages as the primary's, or finish the upgrade of the operating system",
 		Meaning: "A standby's host has another version of a collation that a database uses, or lacks a locale, a library or a dictionary file. It is only a note if the standby has `failover_priority: 0`.",
 		Remedy:  "Install the same packages as on the primary's host, or finish the [upgrade of the operating system](upgrades.md#upgrading-the-operating-system).",
-		Alert:   Alert{Level: "warning", For: "5m", Summary: "The host of $backend does not match the databases", Runbook: "docs/upgrades.md#upgrading-the-operating-system"},
+		Alert:   Alert{Level: "warning", For: "5m", Summary: "The host of $backend does not match the databases"},
 	},
 	{
 		Name:    "extension_missing",
@@ -371,14 +371,14 @@ var Kinds = []Kind{
 		Text:    "the logical slot %s; give each consumer a new copy of the data, and run pgproxy slots forget NAME",
 		Meaning: "A [logical slot](logical-slots.md#a-lost-slot) has not survived a change of the primary, or PostgreSQL has invalidated it. Its consumer may have missed commits, even if a slot of that name exists again.",
 		Remedy:  "Give the consumer a new slot and a new copy of the data. Then run `pgproxy slots forget NAME`.",
-		Alert:   Alert{Level: "warning", Summary: "A logical replication slot was lost", Runbook: "docs/logical-slots.md#a-lost-slot"},
+		Alert:   Alert{Level: "warning", Summary: "A logical replication slot was lost"},
 	},
 	{
 		Name: "slot_unprotected", Public: unchanged,
 		Text:    "a failover could lose a protected logical slot: %s",
 		Meaning: "Consumers wait for no standby, or a standby has had no ready copy of a [protected slot](logical-slots.md#copies) for a minute.",
 		Remedy:  "Bring a standby back, or start the consumer. The standby's server log says why a copy is not ready.",
-		Alert:   Alert{Level: "warning", For: "1m", Summary: "A failover of $backend could lose a logical replication slot", Runbook: "docs/logical-slots.md#copies"},
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "A failover of $backend could lose a logical replication slot"},
 	},
 	{
 		Name:    "receiver_lost",
@@ -432,7 +432,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "certificate_expires", Public: public.PathUntil,
-		Meaning: "A [certificate on which connections depend](security.md#expiring-certificates) has less than a week and less than a fifth of its lifetime left.",
+		Meaning: "A [certificate on which connections depend](security-details.md#expiring-certificates) has less than a week and less than a fifth of its lifetime left.",
 		Remedy:  "Renew the certificate. pgproxy loads its own files automatically. If PostgreSQL uses the certificate, also reload that server with `SELECT pg_reload_conf()`.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "A certificate for $backend$member is about to expire"},
 	},
@@ -512,7 +512,7 @@ var Kinds = []Kind{
 		Name: "earlier_init", Severity: Note,
 		Text:    "the set-up by pgproxy init needs an update: %s; run pgproxy init --update on this host (docs/existing-server.md)",
 		Meaning: "An earlier `pgproxy init` has admitted more clients than the server did, offers them no TLS, or lets systemd start the server or unmount its volume too early.",
-		Remedy:  "Follow [these steps](existing-server.md#clusters-from-an-earlier-init).",
+		Remedy:  "Follow [these steps](old-releases.md#clusters-from-an-earlier-init).",
 	},
 	{
 		Name: "fence_slow", Severity: Note, Public: unchanged,

@@ -1,7 +1,6 @@
 package diagnosis
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -39,7 +38,7 @@ func TestProblemsReferencePage(t *testing.T) {
 				k.Meaning += " This note has no alert."
 			}
 			if tableOf(k) == table {
-				text += fmt.Sprintf("| `%s` | %s | %s |\n", k.Name, k.Meaning, k.Remedy)
+				text += fmt.Sprintf("| <a id=%q></a>`%[1]s` | %s | %s |\n", k.Name, k.Meaning, k.Remedy)
 			}
 		}
 		checkGenerated(t, "../../docs/problems.md",
@@ -59,13 +58,13 @@ func tableOf(k Kind) string {
 func TestAlertsReferencePage(t *testing.T) {
 	var text strings.Builder
 	labels := strings.NewReplacer("$backend", "{{ $labels.backend }}", "$member", "{{ $labels.member }}")
-	write := func(name, expr, table string, a Alert) {
+	write := func(name, expr, kind string, a Alert) {
 		fmt.Fprintf(&text, "      - alert: Pgproxy%s\n        expr: %s\n", name, expr)
 		if a.For != "" {
 			fmt.Fprintf(&text, "        for: %s\n", a.For)
 		}
 		fmt.Fprintf(&text, "        labels: {severity: %s}\n        annotations:\n          summary: %q\n", a.Level, labels.Replace(a.Summary))
-		fmt.Fprintf(&text, "          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/%s\n", cmp.Or(a.Runbook, "docs/problems.md#"+table))
+		fmt.Fprintf(&text, "          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#%s\n", kind)
 	}
 	var others []string
 	for _, k := range Kinds {
@@ -77,13 +76,13 @@ func TestAlertsReferencePage(t *testing.T) {
 			fires = ">= 0"
 		}
 		if k.Alert != (Alert{}) {
-			write(name, fmt.Sprintf(`max by (job, cluster, backend, member) (pgproxy_problem{kind=%q}) %s`, k.Name, fires), tableOf(k), k.Alert)
+			write(name, fmt.Sprintf(`max by (job, cluster, backend, member) (pgproxy_problem{kind=%q}) %s`, k.Name, fires), k.Name, k.Alert)
 		} else if k.Severity != Note {
 			others = append(others, k.Name)
 		}
 	}
 	write("NeedsAttention", fmt.Sprintf(`max by (job, cluster, kind, backend, member) (pgproxy_problem{kind=~%q}) == 1`, strings.Join(others, "|")),
-		"problems", Alert{Level: "warning", For: "5m", Summary: "pgproxy status reports a problem of the kind {{ $labels.kind }}"})
+		"{{ $labels.kind }}", Alert{Level: "warning", For: "5m", Summary: "pgproxy status reports a problem of the kind {{ $labels.kind }}"})
 	checkGenerated(t, alertRules, "      # Generated from internal/diagnosis/kinds.go by `make docs`.", "      # End of the generated alerts.", text.String())
 }
 

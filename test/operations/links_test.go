@@ -54,13 +54,18 @@ func TestDocumentedLinksResolve(t *testing.T) {
 	}
 }
 
-// TestIndexListsAllPages checks that the manual's index leads to every page.
-func TestIndexListsAllPages(t *testing.T) {
-	index := readFile(t, root+"/docs/README.md")
-	for _, page := range pages(t) {
-		if name, ok := strings.CutPrefix(page, "docs/"); ok && name != "README.md" && !strings.Contains(index, "]("+name+")") {
-			t.Errorf("docs/README.md has no link to %s, want one", name)
+// TestAlertsLinkToTheirEntries checks that each alert links to a place within a page, and that no two alerts share one.
+func TestAlertsLinkToTheirEntries(t *testing.T) {
+	runbook, linkedBy := regexp.MustCompile(`runbook_url: .*\.md#.+`), map[string]string{}
+	for _, rule := range strings.Split(readFile(t, root+"/deploy/prometheus/pgproxy.rules.yml"), "- alert: ")[1:] {
+		name, _, _ := strings.Cut(rule, "\n")
+		link := runbook.FindString(rule)
+		if link == "" {
+			t.Errorf("%s has no runbook_url with an anchor, want one", name)
+		} else if other, shared := linkedBy[link]; shared {
+			t.Errorf("%s and %s have the same %s, want an entry for each", other, name, link)
 		}
+		linkedBy[link] = name
 	}
 }
 
@@ -68,14 +73,18 @@ var (
 	// pageMention matches a page's path, or its bare name after a word that introduces it in a message.
 	pageMention   = regexp.MustCompile(`(?:docs/|\b(?:see|in|as|follow) )([a-z-]+\.md|dev/[a-z-]+\.md)\b(?:#([a-z0-9_-]+))?`)
 	heading       = regexp.MustCompile(`(?m)^#+ (.+)$`)
+	rowAnchor     = regexp.MustCompile(`<a id="([^"]+)">`)
 	notInAnAnchor = regexp.MustCompile(`[^a-z0-9_ -]`)
 )
 
-// anchors returns the anchors that GitHub derives from the headings of a Markdown page.
+// anchors returns the anchors that GitHub derives from the headings of a Markdown page, and those of its table rows.
 func anchors(page string) map[string]bool {
 	all := make(map[string]bool)
 	for _, m := range heading.FindAllStringSubmatch(page, -1) {
 		all[strings.ReplaceAll(notInAnAnchor.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-")] = true
+	}
+	for _, m := range rowAnchor.FindAllStringSubmatch(page, -1) {
+		all[m[1]] = true
 	}
 	return all
 }

@@ -245,7 +245,7 @@ func TestUpdateAfterEarlierInit(t *testing.T) {
 	h1.awaitOutput("pgproxy status | grep -c 'init --update'", "^3$")
 	h1.awaitOutput("pgproxy check", "^note: .*10.77.0.0/24.*no TLS.*init --update")
 
-	p := readProcedure(t, "existing-server.md", "Clusters from an earlier init")
+	p := readProcedure(t, "old-releases.md", "Clusters from an earlier init")
 	t.Log(h1.run(p.step(2)))
 	if now := h1.files("/etc/postgresql /etc/pgproxy"); now != files {
 		t.Errorf("the upgrade and the dry run have changed the files from\n%s\nto\n%s", files, now)
