@@ -33,6 +33,9 @@ contents:
   - {dst: /etc/pgproxy, type: dir, file_info: {mode: 0755}}
   - {src: man/pgproxy.1.gz, dst: /usr/share/man/man1/pgproxy.1.gz, file_info: {mode: 0644}}
   - {src: pgproxy.1.gz, dst: /usr/share/man/man1/pgproxy-pcp.1.gz, type: symlink}
+  - {src: man/pgproxy.yaml.5.gz, dst: /usr/share/man/man5/pgproxy.yaml.5.gz, file_info: {mode: 0644}}
+  - {dst: /usr/share/pgproxy, type: dir, file_info: {mode: 0755}}
+  - {src: pgproxy.schema.json, dst: /usr/share/pgproxy/pgproxy.schema.json, file_info: {mode: 0644}}
   - {src: completions/pgproxy.bash, dst: /usr/share/bash-completion/completions/pgproxy, file_info: {mode: 0644}}
   - {src: completions/pgproxy-pcp.bash, dst: /usr/share/bash-completion/completions/pgproxy-pcp, file_info: {mode: 0644}}
   - {src: completions/pgproxy.fish, dst: /usr/share/fish/vendor_completions.d/pgproxy.fish, file_info: {mode: 0644}}

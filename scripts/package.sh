@@ -21,7 +21,8 @@ for program in pgproxy pgproxy-pcp pgproxy-demo; do
 	if [ -e "$programs/$program" ]; then cp "$programs/$program" "$stage/bin/"; fi
 	if [ -e "$programs/$program.cdx.json" ]; then cp "$programs/$program.cdx.json" "$doc/"; fi
 done
-cp "$source"/packaging/*.sh "$source"/systemd/{pgproxy{,-disk}.service,needrestart.conf} "$stage/"
+cp "$source"/packaging/*.sh "$source"/systemd/{pgproxy{,-disk}.service,needrestart.conf} "$source/configs/pgproxy.schema.json" "$stage/"
+gzip -9n <"$source/configs/pgproxy.yaml.5" >"$stage/man/pgproxy.yaml.5.gz"
 cp -r "$source"/{README.md,CHANGELOG.md,docs,configs/pgproxy.yaml,systemd/50-pgproxy.rules,deploy} "$stage/doc/"
 cp "$source/LICENSE" "$stage/doc/copyright"
 cp "$source/LICENSE" "$stage/demo-doc/copyright"

@@ -58,7 +58,7 @@ for arch in amd64 arm64; do
 
 	mkdir -p "$dir/$name/bin"
 	cp "$programs"/{pgproxy,pgproxy-pcp,pgproxy-demo} "$dir/$name/bin/"
-	cp -r "$programs"/*.cdx.json README.md LICENSE CHANGELOG.md configs/pgproxy.yaml systemd deploy docs "$dir/$name/"
+	cp -r "$programs"/*.cdx.json README.md LICENSE CHANGELOG.md configs/pgproxy.{yaml,yaml.5,schema.json} systemd deploy docs "$dir/$name/"
 	# Fix the order, owners and timestamps, so that the archive is reproducible.
 	tar -C "$dir" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -cf - "$name" |
 		gzip -n >"$new/$name.tar.gz"

@@ -176,6 +176,7 @@ func TestInstallAndRemove(t *testing.T) {
 	}
 	m.run("sed -i '$d' /etc/pgproxy/pgproxy.yaml; systemctl reload pgproxy")
 	m.run(`bash -c '. /usr/share/bash-completion/completions/pgproxy && complete -p pgproxy'; zcat /usr/share/man/man1/pgproxy-pcp.1.gz | grep -q "pgproxy promote"`)
+	m.run(`zgrep -q pool.size /usr/share/man/man5/pgproxy.yaml.5.gz && grep -q until_write /usr/share/pgproxy/pgproxy.schema.json`)
 	if out, err := m.try("", "pgproxy demo"); err == nil || !strings.Contains(out, "install the package pgproxy-demo") {
 		t.Errorf("the demo of another package: %v, %q", err, out)
 	}
