@@ -290,6 +290,10 @@ chaos: build ## inject faults into drawn installations and check the safety rule
 docs: ## regenerate the reference pages of the manual
 	$(COMPILE) PGPROXY_UPDATE_DOCS=1 go test -vet=off -count=1 -run 'ReferencePage$$' ./cmd/pgproxy ./configs/... ./internal/diagnosis
 
+.PHONY: site
+site: ## build the manual as a static site with search in bin/site
+	scripts/site.sh
+
 fuzz: ## run every fuzz target in turn
 	scripts/fuzz.sh $(FUZZTIME)
 

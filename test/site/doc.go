@@ -1,0 +1,2 @@
+// Package site tests the static site that make site builds from the manual.
+package site
