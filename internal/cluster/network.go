@@ -29,3 +29,17 @@ type InterfaceFault struct {
 	Gateways string        `json:"gateways,omitempty"`
 	For      time.Duration `json:"for"`
 }
+
+// AddressFault describes a host name that no longer resolves, or a virtual IP whose clients the host could not answer.
+type AddressFault struct {
+	Kind   string        `json:"kind"`
+	Detail string        `json:"detail"` // the host name, or the virtual IP with the cause and the remedy
+	For    time.Duration `json:"for"`
+}
+
+// The kinds of an AddressFault, which are also the kinds of its findings.
+const (
+	NameUnresolved  = "name_unresolved"
+	AddressUnrouted = "address_unrouted"
+	AddressDetour   = "address_detour"
+)

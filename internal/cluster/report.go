@@ -89,6 +89,8 @@ type Report struct {
 	MemberLinks []MemberLink `json:"member_links,omitempty"`
 	// Interfaces lists the faults of the network interfaces that the member depends on.
 	Interfaces []InterfaceFault `json:"interfaces,omitempty"`
+	// AddressFaults lists the host names and virtual IPs that would not work on the member. No decision uses it.
+	AddressFaults []AddressFault `json:"address_faults,omitempty"`
 
 	Patroni *PatroniReport `json:"patroni,omitempty"` // nil unless the member's failover.mode is patroni
 
