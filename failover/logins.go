@@ -19,13 +19,17 @@ type loginTurn struct {
 }
 
 // next returns the member that should test a login to b now. It returns false if no login is due. If a login
-// gets no response, the next member tries after one health interval.
+// gets no response or the server is stopping, the next member tries after one health interval. Only a login shows a
+// member that a smart shutdown waits for its connections.
 func (l loginTurn) next(in *Input, b *cluster.Backend) (loginTurn, bool) {
 	if !b.Active() {
 		return l, false
 	}
 	age := in.Now.Sub(l.at)
-	retryDue := age >= in.Interval && in.loginFailed(l.member, b.Name)
+	local := in.Reports[b.Agent].Local
+	stopping := local != nil && local.Postmaster == cluster.PostmasterStopping
+	suspect := stopping || in.loginFailed(l.member, b.Name)
+	retryDue := age >= in.Interval && suspect
 	if age < loginEvery && !retryDue {
 		return l, false
 	}
@@ -43,11 +47,12 @@ func (l loginTurn) next(in *Input, b *cluster.Backend) (loginTurn, bool) {
 	return loginTurn{member: reachable[i%len(reachable)], at: in.Now}, true
 }
 
-// loginFailed reports whether a member's login to the backend has not received a response.
+// loginFailed reports whether a member's login to the backend has not received a response, or got SQLSTATE 57P03.
 func (in *Input) loginFailed(member, backend string) bool {
 	for _, s := range in.Reports[member].Probes {
 		if s.Backend == backend {
-			return s.Evidence != nil && s.Evidence.NoLogin > 0
+			unanswered := s.Evidence != nil && s.Evidence.NoLogin > 0
+			return unanswered || s.StartsOrStops
 		}
 	}
 	return false

@@ -10,9 +10,10 @@ import (
 // lastProbe is the latest probe result for one backend.
 type lastProbe struct {
 	// obs lacks the fields that need a comparison with other servers, such as the lag. derive adds those.
-	obs  cluster.Observation
-	info *serverInfo // from the last successful probe; nil before the first
-	seen bool        // true if any probe has found the backend alive
+	obs   cluster.Observation
+	info  *serverInfo // from the last successful probe; nil before the first
+	seen  bool        // true if any probe has found the backend alive
+	round uint64      // sampling round for which info has the primary's position, or 0
 
 	// The Monitor sets the following fields, not the prober.
 	clock    clockRange
@@ -37,8 +38,9 @@ type primaryReference struct {
 
 // walPosition is the end of the primary's WAL at one point in time.
 type walPosition struct {
-	at  time.Time
-	lsn cluster.LSN
+	at    time.Time
+	lsn   cluster.LSN
+	round uint64 // see lastProbe.round
 }
 
 // observe returns r updated with s, a successful probe of the current primary. probes holds the latest probes
@@ -51,7 +53,7 @@ func (r primaryReference) observe(s lastProbe, probes []lastProbe) primaryRefere
 			next.track = next.track[n-trackLength+1:]
 		}
 	}
-	next.track = append(next.track[:len(next.track):len(next.track)], walPosition{s.obs.At, next.info.insert})
+	next.track = append(next.track[:len(next.track):len(next.track)], walPosition{s.obs.At, next.info.insert, s.round})
 	// If synchronous_standby_names has a syntax that this version cannot parse, keep the previous state.
 	if names, err := cluster.ParseSyncNames(next.info.syncNames); err == nil {
 		next.sync = next.sync.Next(names, next.info.insert, syncStandbys(next.name, next.info.replicas, probes))

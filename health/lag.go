@@ -43,7 +43,7 @@ func (w *primaryWAL) add(o cluster.Observation) {
 	if len(w.track) >= trackLength {
 		w.track = slices.Delete(w.track, 0, 1)
 	}
-	w.track = append(w.track, walPosition{o.At, o.LSN})
+	w.track = append(w.track, walPosition{at: o.At, lsn: o.LSN})
 }
 
 // update records the primary's WAL position from own, this member's last probe of the current primary. If

@@ -78,7 +78,7 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	defer close(l.done)
-	pg, raw, err := p.connector.connect(ctx, p.conn.withServerIsolation, p.target.Name, p.cfg.Load().Timeout)
+	pg, raw, err := p.connector.connect(ctx, p.connConfig, p.target.Name, p.cfg.Load().Timeout)
 	l.err = err
 	if err == nil {
 		c := pgprobe.Keep(pg, raw, p.request)
@@ -87,6 +87,9 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 		} else {
 			c.Close()
 		}
+	}
+	if startingOrStopping(err) {
+		p.leaveRefusingServer(ctx)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

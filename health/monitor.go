@@ -98,7 +98,7 @@ func (m *Monitor) Configure(cfg Config, backends []Target) error {
 		p := old[t.Name]
 		if p == nil || p.target != t {
 			p = newProber(t, &m.cfg, m.conn, m.log, m.post, func() int { return m.members() })
-			p.watched = &m.watched
+			p.watched, p.beginRound = &m.watched, m.sampler.beginProbeRound
 			p.walOptional = func() bool { return m.walOptional != nil && m.walOptional() }
 		}
 		next[t.Name] = p

@@ -38,8 +38,9 @@ type prober struct {
 	post   func(*prober, lastProbe)
 	// members returns the number of members that take turns to test logins.
 	members     func() int
-	walOptional func() bool      // see Monitor.AllowMissingPositions
-	watched     *watchedSettings // may be nil
+	walOptional func() bool                 // see Monitor.AllowMissingPositions
+	watched     *watchedSettings            // may be nil
+	beginRound  func(backend string) uint64 // see Sampler.beginProbeRound
 
 	connector connector
 	requested chan struct{} // requests an immediate probe; capacity 1
@@ -73,6 +74,8 @@ type prober struct {
 		noLogin   time.Time // start of the first unanswered login since the last answered one
 
 		loginRefused string // server's error if it rejected the monitor role's last login, otherwise empty
+
+		crashWarning, recovered, stoppingSince time.Time // see cluster.Vitals
 	}
 
 	outcomes chan outcome // receives the results of probes in progress
@@ -87,6 +90,7 @@ type outcome struct {
 	info          *serverInfo
 	err           error
 	started, done time.Time
+	round         uint64        // sampling round that began before started; 0 for a standby
 	posted        chan struct{} // closed after the result is published; nil if no caller is waiting
 }
 
@@ -218,11 +222,12 @@ func (p *prober) send(ctx context.Context) {
 	posted, forceLogin := p.mu.posted, p.mu.forceLogin || due
 	p.mu.posted, p.mu.forceLogin = nil, false
 	p.mu.Unlock()
+	round := p.beginRound(p.target.Name)
 	started, last := time.Now(), p.last.info
 	p.started = started
 	p.queries.Go(func() {
 		f, err := p.query(ctx, last, forceLogin)
-		p.outcomes <- outcome{info: f, err: err, started: started, done: time.Now(), posted: posted}
+		p.outcomes <- outcome{info: f, err: err, started: started, done: time.Now(), round: round, posted: posted}
 	})
 }
 
@@ -241,10 +246,14 @@ func (p *prober) record(ctx context.Context, a outcome) error {
 	}
 	p.recorded = a.started
 	p.recordEvidence(a)
+	p.recordVitals(a)
 	p.last.obs = p.observation(a)
 	p.last.seen = p.last.seen || p.last.obs.Alive
 	if a.err == nil {
-		p.last.info = a.info
+		p.last.info, p.last.round = a.info, a.round
+		if a.info.queriedAt.Before(a.started) { // the probe has shared an earlier login
+			p.last.round = 0
+		}
 	}
 	p.failures.probed(p.log, a.err)
 	p.post(p, p.last)
@@ -303,11 +312,6 @@ func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (
 		}
 	}
 	f, err := p.login(ctx, last, kept == nil)
-	if startingOrStopping(err) {
-		// Close the probe connection, because a smart shutdown of the server would wait for that session to
-		// end.
-		p.retain(nil)
-	}
 	if kept != nil && (serverFull(err) || loginRefused(err) != "" || errors.Is(err, errSkipped)) {
 		return kept, nil
 	}

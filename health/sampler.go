@@ -22,7 +22,7 @@ const (
 )
 
 // Sampler reads WAL positions on demand. All sessions share it. Each sample of the primary is a numbered
-// round.
+// round. Probes of the primary take numbers from the same sequence (vitals.go).
 //
 // After a session has received the response to a write, it calls Mark and then Request. A sample whose Round
 // is greater than the mark was taken after that response, so its LSN covers the write. The write is visible

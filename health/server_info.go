@@ -27,8 +27,9 @@ type serverInfo struct {
 	insert   cluster.LSN // primary's WAL insert position, excluding an empty page's header
 	// received is a standby's WAL receive position. It is too low if the standby has restarted and not yet
 	// reconnected to its primary.
-	received cluster.LSN
-	replayed cluster.LSN
+	received    cluster.LSN
+	replayed    cluster.LSN
+	replayedAll bool // see cluster.Vitals
 	// checkpoint is the latest checkpoint of a primary that has started without recovery, and otherwise 0.
 	checkpoint cluster.LSN
 	// xactAge is the age of the last replayed commit in seconds, or -1 if there is none. It depends on the
@@ -148,8 +149,14 @@ func prepareFactsSQL(wal func(column string) string) string {
 	current_setting('default_transaction_isolation'),
 	CASE WHEN pg_is_in_recovery() THEN
 		(SELECT string_agg(pid::text, ' ') FROM pg_stat_activity WHERE wait_event_type = 'Lock' HAVING bool_or(backend_type = 'startup')) END,
-	` + wal(`CASE WHEN pg_last_wal_replay_lsn() IS NULL THEN (SELECT checkpoint_lsn FROM pg_control_checkpoint()) END`)
+	` + wal(`CASE WHEN pg_last_wal_replay_lsn() IS NULL THEN (SELECT checkpoint_lsn FROM pg_control_checkpoint()) END`) + `,
+	` + wal(replayedAllSQL)
 }
+
+// replayedAllSQL is an SQL expression that is true if a standby has no WAL left to replay. The positions differ for good if
+// the primary has failed in the middle of a record, so it also checks whether replay waits for more WAL.
+const replayedAllSQL = `pg_is_in_recovery() AND (pg_last_wal_replay_lsn() = pg_last_wal_receive_lsn() OR EXISTS (
+		SELECT FROM pg_stat_activity WHERE backend_type = 'startup' AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')))`
 
 // startedSQL is an SQL expression for the server's start time in microseconds since 1970.
 const startedSQL = `(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint`
@@ -248,7 +255,7 @@ func parseServerInfo(r *row) *serverInfo {
 	for pid := range strings.FieldsSeq(r.text()) {
 		f.lockWaiters = append(f.lockWaiters, uint32(r.parseUint(pid, 32)))
 	}
-	f.checkpoint = r.lsn()
+	f.checkpoint, f.replayedAll = r.lsn(), r.text() == "t"
 	switch {
 	case len(r.values) > 0: // only prepareWithoutWALSQL has another column
 		if f.noPositions = "a WAL function is unavailable"; r.text() == "f" {

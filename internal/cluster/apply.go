@@ -103,6 +103,7 @@ var backendCommands = map[Kind]func(*edit, *Backend, Command) error{
 	KindLoss:          (*edit).recordLoss,
 	KindSessionsEnded: (*edit).sessionsEnded,
 	KindWALGivenUp:    (*edit).walGivenUp,
+	KindCrashed:       (*edit).crashed,
 	KindAcceptLoss:    (*edit).acceptLoss,
 	KindDisk:          (*edit).recordDiskChange,
 	KindImpostor:      (*edit).recordImpostor,
@@ -355,6 +356,11 @@ func (e *edit) sessionsEnded(b *Backend, c Command) error {
 
 func (e *edit) walGivenUp(b *Backend, _ Command) error {
 	e.addEvent(Event{Kind: EventWALGivenUp, Backend: b.Name})
+	return nil
+}
+
+func (e *edit) crashed(b *Backend, _ Command) error {
+	e.addEvent(Event{Kind: EventNodeCrashed, Backend: b.Name})
 	return nil
 }
 

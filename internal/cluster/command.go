@@ -118,6 +118,7 @@ const (
 	KindAcceptRestore // uses SystemID, Timeline and History; requires Expect
 	KindCancelRestore // uses Forced; requires Expect
 	KindWALGivenUp    // records that the primary has given up the WAL for Backend
+	KindCrashed       // records that Backend has crashed and restarted
 )
 
 var kindNames = []string{
@@ -177,6 +178,7 @@ var kindNames = []string{
 	KindAcceptRestore:  "accept restore",
 	KindCancelRestore:  "cancel restore",
 	KindWALGivenUp:     "WAL given up",
+	KindCrashed:        "crashed",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -291,6 +293,8 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
+	case c.Kind >= KindCrashed:
+		return Release140
 	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil, c.Kind == KindBegin && c.Override,
 		c.Cause.Is(cause.Updated, cause.CrashRecovery), c.CatchUp != nil && c.CatchUp.needsRelease130():
 		return Release130
@@ -415,7 +419,7 @@ func (c Command) String() string {
 		if c.Off {
 			b.WriteString(" off")
 		}
-	case KindWALGivenUp, KindOutbox, KindMarks, KindRestored, KindShare, KindReversed, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
+	case KindCrashed, KindWALGivenUp, KindOutbox, KindMarks, KindRestored, KindShare, KindReversed, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindDowngrade, KindUnknown:
 	case KindTolerance:
 		fmt.Fprintf(&b, " %v", c.Tolerance)

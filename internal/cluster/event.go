@@ -121,6 +121,8 @@ const (
 	EventRestoreCanceled
 
 	EventWALGivenUp // requires Release130
+
+	EventNodeCrashed // requires Release140
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -208,6 +210,8 @@ var eventForms = []struct{ name, text string }{
 	EventRestoreCanceled:  {"restore_canceled", "restore canceled"},
 
 	EventWALGivenUp: {"wal_given_up", "the primary gave up the WAL for this standby, because its disk was running out of space"},
+
+	EventNodeCrashed: {"node_crashed", "crashed and restarted"},
 }
 
 var eventNames = func() (words []string) {

@@ -340,7 +340,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case KindFormat:
 		c.Format = rapid.IntRange(0, Format+1).Draw(t, "format")
 	case KindUnknown, KindClearPrimary, KindMarkRebuild, KindDetach, KindAttach, KindAbandon, KindEnd, KindRecoverFailed, KindRecovered, KindTrouble,
-		KindSessionsEnded, KindWALGivenUp, KindInForce, KindAcceptLoss, KindShare, KindReversed, KindLogical, KindForgetSlots:
+		KindSessionsEnded, KindWALGivenUp, KindCrashed, KindInForce, KindAcceptLoss, KindShare, KindReversed, KindLogical, KindForgetSlots:
 	}
 	return c
 }

@@ -74,6 +74,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventNodeUp:           {reason: Text},
 	cluster.EventNodeWaiting:      {reason: Text},
 	cluster.EventNodeStopped:      {oneOf("upgrade"), Text},
+	cluster.EventNodeCrashed:      {},
 	cluster.EventWALGivenUp:       {},
 	cluster.EventNodeDown:         {reason: Text},
 	cluster.EventNodeQuarantined:  {reason: Text},

@@ -293,6 +293,9 @@ func (s *Server) Stop(ctx context.Context, mode StopMode) error {
 	return s.awaitEnd(ctx)
 }
 
+// BeginSmartShutdown makes the server refuse logins, and stop when its sessions have ended. It does not wait.
+func (s *Server) BeginSmartShutdown() error { return syscall.Kill(s.proc.pid, syscall.SIGTERM) }
+
 // Kill simulates a crash. It kills the postmaster and waits until its children have exited too.
 func (s *Server) Kill(ctx context.Context) error {
 	if s.proc == nil {

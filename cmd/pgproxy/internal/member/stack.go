@@ -148,6 +148,7 @@ func (s *stack) start(start func(name string, run func(context.Context) error)) 
 	start("failover", s.reconciler.Run)
 	start("on_event", s.hooks.Run)
 	start("certificates", s.watchCertificates)
+	start("crashes", s.reportCrashes)
 	start("report", s.nudgeOnProbeChange)
 	if s.patroni != nil {
 		start("patroni", s.patroni.Run)
