@@ -195,6 +195,9 @@ type Tables struct {
 	// Shared applies to Verdict.Writes if Known is false. It is true if the query may change objects that all
 	// databases share, such as roles and role memberships.
 	Shared bool
+	// Presumed is true if Known is false only because a schema change could have gone unnoticed. The other fields then
+	// follow the cached catalog. This package never sets it.
+	Presumed bool
 }
 
 // Savepoint is an operation on a savepoint.

@@ -36,6 +36,8 @@ type Deps struct {
 	// ObservationsChanged returns a channel that is closed when Observations has newer results. It may be nil
 	// if they never change.
 	ObservationsChanged func() <-chan struct{}
+	// Vitals returns the crashes, the shutdown and the replay progress of a backend. It may be nil.
+	Vitals func(backend string) cluster.Vitals
 	// RequestProbe requests an immediate probe of a backend. It is called when a connection to that backend
 	// has failed.
 	RequestProbe func(backend string)

@@ -49,8 +49,8 @@
 //	Server.serveClient     starts a session that has to     authentication             when the session has begun
 //	                       wait for a server
 //	clientSession.spawn    runs one blocking step, such as  the session's core         when the step is done; the
-//	                       attach, awaitSamples, endLinger                             session waits for it
-//	                       or checkShutdown
+//	                       attach, awaitSamples, endLinger,                            session waits for it
+//	                       checkShutdown or examineLoss
 //	awaitClientClose       discards a client's last input   the end of its session     on close or after lingerTime;
 //	                                                                                   the session waits for it
 //	serveReplication       copies a replication stream,     data from either side      when both sides have closed

@@ -63,6 +63,7 @@ type clientSession struct {
 		departure  departureState
 		suspension suspension
 		sampleWait sampleWait
+		lastLoss   *lostConn       // nil until the session loses a server connection
 		timer      *statementTimer // nil while log.slow is off
 		// lingerUntil is the time until which the session keeps its idle connection to the primary instead of
 		// releasing it. It is zero if the session is not doing so.
@@ -114,6 +115,7 @@ func (s *stateValue) store(state sessionState) {
 // attachedConn is a server connection in one of the session's slots.
 type attachedConn struct {
 	outbound
+	quietSince int64 // monotonic time of the last data from the server, or of the end of a stall
 	slot       session.Slot
 	serverConn *pool.LeasedConn
 	pinned     bool // true if the session keeps the connection between transactions
@@ -121,6 +123,8 @@ type attachedConn struct {
 	stalled    bool // true if reading is suspended until the client has read its pending output
 
 	awaitsLease bool // true if the standby was promoted and this member has no lease on it yet
+	stopping    bool // true if the server is in a smart shutdown
+	closed      bool // true while examineLoss finds out why the server has closed the connection
 }
 
 // newSession creates the session of a client. ctx is canceled when all sessions must end immediately.

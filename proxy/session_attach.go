@@ -372,15 +372,6 @@ func (e *sessionEnv) HasWaiters(slot session.Slot) bool {
 	return sv != nil && e.cluster.Pools.Awaited(sv.serverConn)
 }
 
-// serverLost detaches and closes a server connection that has failed or lost its lease, and informs the
-// session core. s.mu must be held.
-func (s *clientSession) serverLost(slot session.Slot, sv *attachedConn) {
-	s.mu.servers[slot] = nil
-	sv.serverConn.MarkBroken()
-	s.mu.core.ServerClosed(slot)
-	s.closeServer(sv)
-}
-
 // release returns a detached connection to the pool, or closes it if it cannot be reused. This can happen
 // immediately, because no other goroutine reads or writes the connection.
 func (s *clientSession) release(sv *attachedConn, left session.Detachment) {

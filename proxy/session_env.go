@@ -53,6 +53,7 @@ type sessionEnv struct {
 	vacancy     *vacancy      // nil unless the batch needs a database for itself
 
 	userWrite           *consistency.LastWrite // record of the user's last write; nil until the session writes
+	loginRound          uint64                 // see startWithoutPrimary
 	commit              consistency.Commit     // the session's commit in progress
 	lastStandbyResponse int64                  // when a standby last completed a batch for this session
 	batchSentAt         int64                  // when the current batch was sent
@@ -138,15 +139,8 @@ func (e *sessionEnv) Show(name string) string {
 	return (&reporter{e.session.upstream}).sql(name, e.session)
 }
 
-// Samples returns the latest sampled WAL positions. It returns nil if they were not taken for the current
-// primary and timeline.
-func (e *sessionEnv) Samples() *cluster.Samples {
-	samples, state := e.cluster.Sampler.Samples(), e.cluster.State()
-	if samples == nil || samples.Primary != state.Primary || samples.Timeline != state.Timeline {
-		return nil
-	}
-	return samples
-}
+// Samples returns the WAL positions by which reads are routed, or nil if there are none.
+func (e *sessionEnv) Samples() *cluster.Samples { return e.cluster.Positions() }
 
 // Mark returns the number of the most recently started round of WAL position sampling.
 func (e *sessionEnv) Mark() uint64 { return e.cluster.Sampler.Mark() }
@@ -218,22 +212,31 @@ func (e *sessionEnv) startAfterLastWrite(start *session.Start) {
 	start.FirstReadWaits = start.Written
 }
 
+// startWithoutPrimary replaces startAfterLastWrite for a session that cannot start on the primary. No standby may be known
+// to have the user's last write, so only the reads of recently written tables wait for it.
+func (e *sessionEnv) startWithoutPrimary() {
+	if mark, written := e.database.LastWriteBy(e.session.client.User); written {
+		e.loginRound = mark + 1
+	}
+}
+
 // LastWrite returns how far a standby must have caught up to serve a read of these tables. The result is the
 // number of a round of WAL position sampling, or session.InFlight while a commit to the tables is in
-// progress. A round number is returned only if balance.consistency is "user" or "cluster".
-//
-// It returns 0 if the writes to the tables impose no wait. That includes the time without a primary, because
-// the WAL position of a write cannot be sampled then and reads must continue.
+// progress. It is 0 if the writes to the tables impose no wait.
 func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 	if e.ReadsAllWrites() {
 		return e.lastPossibleWrite(tables)
 	}
-	if e.cluster.Availability() == upstream.PrimaryAbsent || !e.ReadsOwnWrites() {
+	if !e.ReadsOwnWrites() {
 		return 0
 	}
-	round = e.database.LastWriteTo(tables)
+	if e.PrimaryAbsent() {
+		round = e.database.LastSeenWriteTo(tables)
+	} else {
+		round = e.database.LastWriteTo(tables)
+	}
 	if round != session.InFlight && e.cluster.Settings().Balance.Consistency != lb.ConsistencyUser {
-		return 0
+		return min(round, e.loginRound)
 	}
 	return round
 }

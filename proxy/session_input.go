@@ -110,6 +110,9 @@ func (s *clientSession) readable(l *eventLoop, k *socket) (again bool) {
 }
 
 func (s *clientSession) readServer(l *eventLoop, sv *attachedConn) (again bool) {
+	if sv.closed {
+		return false
+	}
 	if s.mu.client.state == writeBlocked && len(s.mu.client.queue) > 0 {
 		sv.stalled = true
 		return false
@@ -132,10 +135,11 @@ func (s *clientSession) readServer(l *eventLoop, sv *attachedConn) (again bool) 
 	sv.unread = done < n
 	switch {
 	case err == nil:
+		sv.quietSince = l.Now()
 	case s.mu.departure.shut == slot && k.leaseValid(): // the server has reacted to the client's close
 		s.endDeparted(buf[:n], s.mu.core.Paused())
 	default:
-		s.serverLost(slot, sv)
+		s.readFailed(sv, err)
 	}
 	s.noteProgress()
 	s.emit(&l.outputs, buf[:n])

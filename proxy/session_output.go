@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -221,7 +222,7 @@ func unsentBytes(queue []byte, pieces [][]byte, n int) []byte {
 func (s *clientSession) resumeServers() {
 	for _, sv := range s.mu.servers {
 		if sv != nil && sv.stalled {
-			sv.stalled = false
+			sv.stalled, sv.quietSince = false, monotonic.Now()
 			sv.sock.conn.Resume()
 		}
 	}

@@ -25,7 +25,7 @@ type startState struct {
 	params     []pgwire.Parameter
 	notices    []byte
 	// duringPause is true if the session starts on a standby only because the primary is paused or suspended. The primary
-	// is still up, so reads must still wait for earlier writes.
+	// is still up, so its WAL position can be sampled.
 	duringPause bool
 }
 
@@ -102,10 +102,10 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 func (s *clientSession) coreStart(first startState) session.Start {
 	u, c := s.upstream, s.client
 	start := session.Start{Params: first.params, ReadOnly: c.readOnly}
-	// Make the first read wait for the user's earlier writes only if a primary is up. Without one, the WAL
-	// position of those writes is unknown.
 	if first.slot == session.Primary || first.duringPause {
 		s.env.startAfterLastWrite(&start)
+	} else {
+		s.env.startWithoutPrimary()
 	}
 	if c.transactionMode {
 		start.Statements, start.MaxStatements = s.cluster.Statements, u.cfg.Load().Pool.Statements

@@ -84,6 +84,7 @@ func (s *clientSession) suspendsOutput() bool {
 // switchover. s.mu must be held.
 func (s *clientSession) blockPrimary(blocked bool) {
 	sv := s.mu.servers[session.Primary]
+	blocked = blocked || sv != nil && sv.stopping
 	s.mu.draining = blocked || s.mu.suspension.active && sv != nil && sv.toPrimary()
 	if s.mu.draining && !blocked {
 		s.mu.core.Suspend()

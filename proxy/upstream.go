@@ -70,6 +70,9 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 	if deps.Nudge == nil {
 		deps.Nudge = func() {}
 	}
+	if deps.Vitals == nil {
+		deps.Vitals = func(string) cluster.Vitals { return cluster.Vitals{} }
+	}
 	settings, err := cfg.clusterSettings(deps.MonitorPassword, nil)
 	if err != nil {
 		return nil, err
@@ -97,6 +100,9 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 		EndReplaced:    u.endReplacedSessions,
 		WatchSetting:   deps.WatchSetting,
 		ReplayBlocked:  u.leaveBlockedStandby,
+		Vitals:         deps.Vitals,
+		WithoutPrimary: u.rerouteQueuedReads,
+		ServerStopping: u.leaveStoppingServer,
 		CommittingPIDs: u.committingPIDs,
 		StateChanged:   func() { u.announced = u.announcePause(u.announced) },
 	})

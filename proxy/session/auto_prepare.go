@@ -207,6 +207,9 @@ func (pl *router) hasSchema(s *server, round uint64) bool {
 	if s.slot == Primary && !pl.exchange.refusesWrites() {
 		return true
 	}
+	if pl.outage() != nil { // a standby may count as current without being so
+		return false
+	}
 	samples := pl.env.Samples()
 	return samples != nil && samples.Primary == s.backend || pl.replayed(s.backend, round)
 }

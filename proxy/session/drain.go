@@ -52,13 +52,28 @@ func (pl *router) isDraining() bool { return pl.draining }
 
 // rerouteRead routes a read again if it is waiting for a primary connection and a standby is available.
 func (pl *router) rerouteRead() {
+	if pl.readAwaitsPrimary() {
+		pl.reroute(pl.env.Choose("", pl.input.batch.hint))
+	}
+}
+
+// readAwaitsPrimary reports whether a read that no server has begun is waiting for a primary connection.
+func (pl *router) readAwaitsPrimary() bool {
 	b := &pl.input.batch
-	if pl.attaching != Primary || b.slot != Primary || b.begun() || b.kind != batchReads && b.kind != batchBegins || pl.exchange.replayPending() || pl.exchange.inStandbyTx() {
-		return
+	reads := b.kind == batchReads || b.kind == batchBegins
+	begun := b.begun() || pl.exchange.replayPending() || pl.exchange.inStandbyTx()
+	return pl.attaching == Primary && b.slot == Primary && reads && !begun
+}
+
+// reroute withdraws that read's request in favor of the named standby. It returns false if the name is "".
+func (pl *router) reroute(standby string) bool {
+	if standby == "" {
+		return false
 	}
-	if b.candidate = pl.env.Choose("", b.hint); b.candidate != "" {
-		pl.attaching, pl.wantsLastWriteConn, b.slot, b.readsOnPrimary = None, false, None, false
-	}
+	b := &pl.input.batch
+	pl.attaching, pl.wantsLastWriteConn = None, false
+	b.slot, b.readsOnPrimary, b.candidate = None, false, standby
+	return true
 }
 
 // OnPrimary reports whether a batch, response or transaction is in progress on the primary.

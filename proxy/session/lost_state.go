@@ -22,8 +22,8 @@ import (
 //
 // The client receives:
 //
-//  4. SQLSTATE 08007 if the outcome of a statement in flight is unknown. This is a separate error because
-//     most client libraries do not pass on the error that terminates a connection.
+//  4. SQLSTATE 08007 if the outcome of a statement in flight is unknown, or else 57P02 if its process has crashed. This
+//     is a separate error because most client libraries do not pass on the error that terminates a connection.
 //  5. A final FATAL error with SQLSTATE 57P01. If no 08007 precedes it, no statement in flight took effect.
 
 // pinNames gives the names by which the client's error message refers to lost state.
@@ -91,13 +91,17 @@ func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
 		return nil
 	}
 	raw := stateLostError(lost, statement)
+	code := pgerrcode.TransactionResolutionUnknown
+	if from == len(all) {
+		code = pgerrcode.SerializationFailure
+	}
 	for i := range all {
 		b := &all[i]
-		if from == len(all) || !b.fromClient {
+		if from == len(all) && !l.crashed || !b.fromClient {
 			continue
 		}
-		if !b.failed { // the batch may have committed, so report an unknown outcome (rule 4)
-			x.toClient(None, l.error(pgerrcode.TransactionResolutionUnknown))
+		if !b.failed { // rule 4
+			x.toClient(None, l.error(code))
 		}
 		status := byte(pgwire.TxIdle)
 		if b.failed && b.errorState != txOutside { // the batch's error aborted a transaction block

@@ -14,7 +14,7 @@ import (
 //  1. If no part of the batch was sent, it stays queued and runs on the next server.
 //  2. If no statement in flight writes (see repeatable), the client has received no row or error, and no
 //     transaction was open on the primary, all batches run again (replay.go). This includes a read-only
-//     transaction on the standby that has not returned a query result.
+//     transaction on the standby that has not returned a query result. lost_cause.go has two exceptions.
 //  3. If the batch may have committed, or follows a batch that may have, it fails with SQLSTATE 08007. So do
 //     earlier batches of the same transaction.
 //  4. Otherwise the batch had no lasting effect and fails with SQLSTATE 40001. If it was inside a transaction
@@ -29,24 +29,27 @@ import (
 // (lost_state.go).
 
 // ServerClosed informs the core that the server connection in slot has been closed.
-func (c *Core) ServerClosed(slot Slot) { c.serverLost(slot, "") }
+func (c *Core) ServerClosed(slot Slot) { c.ServerLost(slot, LossPlain) }
+
+// ServerLost is like ServerClosed, for a caller that knows the kind of loss.
+func (c *Core) ServerLost(slot Slot, loss Loss) { c.serverLost(slot, loss, "") }
 
 // closeConn asks the proxy to close an unusable connection and treats it as lost. why is the reason given in
 // the client's errors, or "" for the default text.
 func (c *Core) closeConn(slot Slot, why string) {
 	c.detached = append(c.detached, Detachment{Slot: slot})
-	c.serverLost(slot, why)
+	c.serverLost(slot, LossExpected, why)
 }
 
 // serverLost empties the slot and replays or fails the batches that were in flight. why is the reason given
 // in the client's errors. If it is "", the errors say that the connection was lost.
-func (c *Core) serverLost(slot Slot, why string) {
+func (c *Core) serverLost(slot Slot, loss Loss, why string) {
 	s := c.exchange.conn(slot)
 	if !s.attached() {
 		return
 	}
 	if slot == Primary && c.rare.shutdownCheck.open {
-		c.rare.shutdownCheck.closed = true
+		c.rare.shutdownCheck.closed, c.rare.shutdownCheck.loss = true, loss
 		c.exchange.output(slot).discard()
 		return
 	}
@@ -92,6 +95,9 @@ func (c *Core) serverLost(slot Slot, why string) {
 	}
 	if why != "" {
 		l.text = why
+	}
+	if !refused {
+		c.exchange.limitRepeats(s, loss, &l)
 	}
 	if slot == Primary {
 		if raw := c.exchange.stateLost(s, open, l); raw != nil {
@@ -158,10 +164,16 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 }
 
 // lossError builds the errors that the client receives for work that a server could not finish.
-type lossError struct{ text, detail string }
+type lossError struct {
+	text, detail string
+	crashed      bool // the batch was running in a process that has crashed
+}
 
 // error returns the ErrorResponse for one batch. code is 08007 or 40001.
 func (l lossError) error(code string) []byte {
+	if l.crashed {
+		return crashError(code)
+	}
 	if code == pgerrcode.TransactionResolutionUnknown {
 		return proxyError(code, l.text+", the outcome of the statement is unknown")
 	}
@@ -270,6 +282,7 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 				state, reported = txFailed, true
 			}
 		}
+		l.crashed = false // the later batches had not started
 		x.cold.lostTx.set(state, nil)
 		for _, e := range b.responses {
 			x.statements.cancel(e.changeSeq)

@@ -25,7 +25,8 @@ const (
 	pinUnclassified                 // a statement called unknown functions and must be classified again
 	pinNeedsQuery                   // the server must be queried for the session's pins and settings
 
-	pinReads = pinUnknown | pinTemporary | pinIsolation | pinSettings | pinUnclassified | pinNeedsQuery
+	// pinReads includes pinLock, because a lock's holder takes any successful statement as proof that it still has the lock.
+	pinReads = pinUnknown | pinLock | pinTemporary | pinIsolation | pinSettings | pinUnclassified | pinNeedsQuery
 	pinBound = pinUnknown | pinUnclassified | pinNeedsQuery | pinTemporary | pinListen | pinLock | pinCursor
 )
 

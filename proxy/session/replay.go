@@ -27,6 +27,7 @@ type replayBuffer struct {
 	incomplete bool          // a message was too large to keep or must not run again
 	pending    bool          // the batches are waiting to be sent to the primary
 	rehearsed  bool          // the primary has been sent the statements of rehearse
+	lostOnce   bool          // the oldest unanswered batch has lost a connection
 	toSkip     responseCount // responses to skip during replay, because the client already has them
 }
 
@@ -81,7 +82,7 @@ func (l *replayBuffer) batchAnswered() {
 			break
 		}
 	}
-	l.resultSent, l.forwarded, l.completed = false, responseCount{}, 0
+	l.resultSent, l.forwarded, l.completed, l.lostOnce = false, responseCount{}, 0, false
 }
 
 // answered returns the messages that have been answered but belong to the open transaction.
@@ -502,7 +503,7 @@ func (l *replayBuffer) primaryAnswered(all bool) {
 	switch {
 	case all:
 		l.done = len(l.messages)
-		l.resultSent, l.forwarded, l.incomplete = false, responseCount{}, false
+		l.resultSent, l.forwarded, l.incomplete, l.lostOnce = false, responseCount{}, false, false
 		l.trim()
 	case !l.incomplete:
 		l.batchAnswered()

@@ -149,13 +149,17 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	case pgwire.ErrorResponse:
 		return c.handleError(slot, e, body)
 	case pgwire.NoticeResponse:
-		if internal && e.auto != nil && c.exchange.runsParameterized() && !isShutdownNotice(body) {
+		if isShutdownNotice(body) {
+			s.noteWarning(body)
+			return false
+		}
+		if internal && e.auto != nil && c.exchange.runsParameterized() {
 			c.exchange.noteUnfit(e.auto)
 			c.runAgain(s, e.auto)
 			return false
 		}
 		s.commitUnconfirmed = s.commitUnconfirmed || slot == Primary && !internal && cancelledWait(body)
-		forward := !internal && !s.hidesNotice(body) && (slot == Primary && !isShutdownNotice(body) || slot == Standby && e != nil)
+		forward := !internal && !s.hidesNotice(body) && (slot == Primary || e != nil)
 		return forward && (e == nil || c.exchange.shouldForwardNotice(slot))
 	case pgwire.ParameterStatus:
 		return c.exchange.handleParameterStatus(slot, e, body)
@@ -256,6 +260,7 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	c.exchange.inspectConflict(s, code, body)
 	if isFatal(body) {
 		s.status = serverEnding
+		s.noteWarning(body)
 		if slot == Standby || c.setupFailed(e, code) {
 			return c.handleStandbyFatal(code)
 		}

@@ -200,16 +200,10 @@ func (pl *router) chooseRead() Slot {
 	if tx := pl.exchange.standbyTx(); pl.readPosition.firstTx && (tx.deferred && tx.mayWrite || pl.exchange.hasUnopenedTx()) {
 		pl.readPosition.firstTx, pl.readPosition.firstRead = false, true
 	}
-	run := uint64(0)
-	switch {
-	case s.attached() && name == s.backend:
-		run = s.run
-	case !s.attached() && name == pl.readPosition.standby:
-		// Assume that the standby has not restarted. standbyMayHaveRestarted verifies this once the
-		// connection is attached.
-		run = pl.readPosition.standbyRun
-	}
-	if written := !pl.hasOthersWrites(name); written || !pl.caughtUp(name, run) {
+	if written := !pl.hasOthersWrites(name); written || !pl.caughtUp(name, pl.runOf(name)) {
+		if other := pl.substitute(); other != "" {
+			return pl.toStandby(other)
+		}
 		pl.input.batch.candidate = name
 		always := pl.draining || pl.env.ReadsAllWrites() || pl.env.LongPoolWait(pl.readPosition.standby)
 		inFlight := pl.input.batch.writesRound == InFlight
@@ -219,7 +213,24 @@ func (pl *router) chooseRead() Slot {
 		}
 		return pl.toPrimary()
 	}
+	return pl.toStandby(name)
+}
+
+func (pl *router) toStandby(name string) Slot {
 	pl.readPosition.standbyCaughtUp()
 	pl.wantedStandby = name
 	return Standby
+}
+
+// runOf returns the run ID of the named standby as the session last saw it, or 0 if it is unknown.
+func (pl *router) runOf(name string) uint64 {
+	switch s := pl.exchange.conn(Standby); {
+	case s.attached() && name == s.backend:
+		return s.run
+	case !s.attached() && name == pl.readPosition.standby:
+		// Assume that the standby has not restarted. standbyMayHaveRestarted verifies this once the
+		// connection is attached.
+		return pl.readPosition.standbyRun
+	}
+	return 0
 }

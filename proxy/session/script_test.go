@@ -183,7 +183,8 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 			p.take(nil)
 		}
 	case "lost":
-		p.core.ServerClosed(slot[d.CmdArgs[0].Key])
+		loss := map[string]Loss{"crash": LossCrash, "expected": LossExpected}[d.CmdArgs[len(d.CmdArgs)-1].Key]
+		p.core.ServerLost(slot[d.CmdArgs[0].Key], loss)
 		p.take(nil)
 	case "gone":
 		p.core.ClientGone()

@@ -10,6 +10,7 @@ type server struct {
 	slot    Slot
 	out     *Output // bytes to write to this connection
 	status  serverStatus
+	warning Warning
 	backend string
 	// run changes whenever the PostgreSQL server restarts. If restarts cannot be detected, run is the
 	// connection ID with the unknownRun bit set.

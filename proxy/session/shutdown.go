@@ -15,6 +15,7 @@ type shutdownCheck struct {
 	raw    []byte // the server's ErrorResponse with SQLSTATE 57P01
 	from   ServerRun
 	closed bool // the server closed the connection while the check was pending
+	loss   Loss // valid if closed is true
 }
 
 // ShutdownChecked tells the core why the primary terminated the connection with SQLSTATE 57P01 (see
@@ -33,7 +34,7 @@ func (c *Core) ShutdownChecked(administrator bool) {
 		c.env.Failed(Primary, true)
 		c.End(check.raw)
 	case check.closed:
-		c.ServerClosed(Primary)
+		c.ServerLost(Primary, check.loss)
 	}
 }
 

@@ -29,11 +29,14 @@ func (s *server) noteStatement(v *lb.Verdict) {
 // addWrites adds t to the tables written by the open transaction.
 func (s *server) addWrites(t lb.Tables) {
 	same := func(o lb.Tables) bool {
-		return !o.Known && (o.Shared || !t.Shared) || o.Known && t.Known && slices.Equal(o.Buckets, t.Buckets)
+		if !o.Known && !o.Presumed {
+			return o.Shared || !t.Shared
+		}
+		return o.Known == t.Known && o.Presumed == t.Presumed && slices.Equal(o.Buckets, t.Buckets)
 	}
 	switch {
 	case t.Known && len(t.Buckets) == 0, slices.ContainsFunc(s.writes, same):
-	case !t.Known, len(s.writes) == maxWrites:
+	case !t.Known && !t.Presumed, len(s.writes) == maxWrites:
 		s.writes = append(s.writes[:0], lb.Tables{Shared: t.Shared})
 	default:
 		s.writes = append(s.writes, t)

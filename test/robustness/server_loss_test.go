@@ -169,11 +169,12 @@ func (r *rig) lost(t *testing.T, s situation, w *wire, told string) {
 	w.exec("INSERT INTO t SELECT 'x' WHERE false")
 }
 
-// awaitReads waits until a new session can read. It is called while the primary is down.
+// awaitReads waits until a new session can read. It is called while the primary is down, when reads of recently
+// written tables wait.
 func (r *rig) awaitReads(t *testing.T) {
 	t.Helper()
 	await.Until(t, "a read succeeds", func(context.Context) error {
-		_, err := r.runOnce(t, "SELECT count(*) FROM t")
+		_, err := r.runOnce(t, "SELECT 1")
 		return err
 	})
 }

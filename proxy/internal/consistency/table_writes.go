@@ -14,6 +14,7 @@ type WriteTracker struct {
 	boundedMap[string, TableWrites]
 	shared      TableWrites   // writes that may have changed cluster-wide objects such as roles; they affect every database
 	sharedCount atomic.Uint32 // number of writes recorded in shared
+	forgot      atomic.Bool   // true after the first eviction
 }
 
 // TableWrites records the last writes to the tables of one database. A write is stored as the number of the
@@ -25,6 +26,7 @@ type TableWrites struct {
 	_        [120]byte                // padding that keeps the frequently written fields below on other cache lines
 	any      atomic.Uint64            // last write to any table
 	unknown  atomic.Uint64            // last write whose target tables are unknown
+	opaque   atomic.Uint64            // like unknown, but without the writes that LastSeen ignores
 	tables   [lb.TableBuckets]atomic.Uint64
 }
 
@@ -35,16 +37,24 @@ const maxDatabases = 1000
 // NewWriteTracker returns an empty WriteTracker. mark returns the number of the most recently started round of
 // WAL position sampling.
 func NewWriteTracker(mark func() uint64) *WriteTracker {
-	return &WriteTracker{boundedMap: boundedMap[string, TableWrites]{
+	w := new(WriteTracker)
+	w.boundedMap = boundedMap[string, TableWrites]{
 		maxKeys: maxDatabases,
 		newValue: func() *TableWrites { // earlier writes are unknown, so assume that everything was just written
 			t, round := new(TableWrites), mark()+1
 			t.any.Store(round)
 			t.unknown.Store(round)
+			if w.forgot.Load() {
+				t.opaque.Store(round)
+			}
 			return t
 		},
-		onEvict: func(t *TableWrites) { t.evicted.Store(true) },
-	}}
+		onEvict: func(t *TableWrites) {
+			w.forgot.Store(true)
+			t.evicted.Store(true)
+		},
+	}
+	return w
 }
 
 // storeMax atomically stores round in *at, unless *at already holds a larger value. That can happen because
@@ -100,6 +110,9 @@ func (t *TableWrites) note(tables []lb.Tables, round uint64) {
 	for _, set := range tables {
 		if !set.Known {
 			storeMax(&t.unknown, round)
+			if !set.Presumed {
+				storeMax(&t.opaque, round)
+			}
 		}
 		for _, i := range set.Buckets {
 			storeMax(&t.tables[i%lb.TableBuckets], round)
@@ -135,6 +148,29 @@ func (t *TableWrites) last(tables lb.Tables) uint64 {
 		return 0
 	}
 	round := t.unknown.Load()
+	for _, i := range tables.Buckets {
+		round = max(round, t.tables[i%lb.TableBuckets].Load())
+	}
+	return round
+}
+
+// LastSeen is like Last, but omits two precautions that would stop all reads while no WAL position can be sampled. It
+// assumes no writes from before this process, and it trusts lb.Tables.Presumed, because the loss of the primary also ends
+// the connection that listens for DDL. It ignores commits in progress, which no client knows to have succeeded.
+func (w *WriteTracker) LastSeen(database string, tables lb.Tables) uint64 {
+	return max(w.get(database).lastSeen(tables), w.shared.lastSeen(tables))
+}
+
+func (t *TableWrites) lastSeen(tables lb.Tables) uint64 {
+	round := t.opaque.Load()
+	switch {
+	case !tables.Known && !tables.Presumed:
+		for i := range t.tables {
+			round = max(round, t.tables[i].Load())
+		}
+	case len(tables.Buckets) == 0 && !tables.Schema:
+		return 0
+	}
 	for _, i := range tables.Buckets {
 		round = max(round, t.tables[i%lb.TableBuckets].Load())
 	}

@@ -184,3 +184,28 @@ func TestEndingWriteIsNotMissed(t *testing.T) {
 		}
 	}
 }
+
+// TestLastSeen checks that LastSeen omits only the precautions, and no recorded or forgotten write.
+func TestLastSeen(t *testing.T) {
+	w := NewWriteTracker((&countedRounds{round: 9}).Mark)
+	want := func(database string, of lb.Tables, round uint64) {
+		t.Helper()
+		if got := w.LastSeen(database, of); got != round {
+			t.Errorf("LastSeen(%q, %v) = %d, want %d", database, of, got, round)
+		}
+	}
+	presumed := func(table uint16) lb.Tables { return lb.Tables{Presumed: true, Buckets: []uint16{table}} }
+	want("a", lb.Tables{}, 0)
+	w.Note(nil, "a", []lb.Tables{tables(1), presumed(2)}, 10)
+	want("a", presumed(1), 11)
+	want("a", tables(2), 11)
+	want("a", presumed(3), 0)
+	want("a", lb.Tables{}, 11)
+	w.Note(nil, "a", []lb.Tables{{}}, 11)
+	want("a", tables(3), 12)
+	want("a", tables(), 0)
+	w.maxKeys = 1
+	want("b", tables(1), 10)
+	w.Note(nil, "a", []lb.Tables{{Shared: true}}, 12)
+	want("b", tables(1), 13)
+}

@@ -43,7 +43,7 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 		// DDL may have gone unnoticed, so drop the guarantees that depend on the catalog. The statement still
 		// counts as a read, so that a standby can run it while the primary is down.
 		w := *v
-		clearGuarantees(&w)
+		clearGuarantees(&w, known.Trust)
 		return &w
 	case v.Evaluates && known.Trust >= catalog.TrustListenerLost:
 		w := notRead(v, routing.Catalog, "the catalog is being read again")
@@ -55,7 +55,7 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 			w.AsksLater = true
 			d.Catalog.RecheckAfterLoad(by)
 		}
-		clearGuarantees(w)
+		clearGuarantees(w, known.Trust)
 		return w
 	case (v.Read || v.Inner || v.Conditions != nil) && classifier.Denied(d.Name, &buf.Scratch, now):
 		w := notRead(v, routing.StandbyError, "it recently failed on a standby")
@@ -103,9 +103,18 @@ func (d *Database) Sharing() session.Sharing {
 
 // clearGuarantees clears the guarantees in v that were derived from the catalog, because the objects that the
 // statement uses may have changed.
-func clearGuarantees(v *lb.Verdict) {
+func clearGuarantees(v *lb.Verdict, trust catalog.Trust) {
 	v.Clean, v.NoNextval, v.NoCurrval, v.Untyped, v.NoPlans = false, false, false, false, false
-	v.Reads, v.Writes = lb.Tables{}, lb.Tables{Shared: v.Writes.Shared}
+	if trust == catalog.TrustListenerLost {
+		v.Reads, v.Writes = presumed(v.Reads), presumed(v.Writes)
+	} else {
+		v.Reads, v.Writes = lb.Tables{}, lb.Tables{Shared: v.Writes.Shared}
+	}
+}
+
+func presumed(t lb.Tables) lb.Tables {
+	t.Known, t.Presumed = false, t.Known
+	return t
 }
 
 // notRead returns a copy of v that does not classify the statement as a read, for the given reason.

@@ -50,6 +50,7 @@ type Deps struct {
 	Nudge               func()
 	Observations        func() map[string]cluster.Observation
 	ObservationsChanged func() <-chan struct{}
+	Vitals              func(backend string) cluster.Vitals
 	RequestProbe        func(backend string)
 	LoggedIn            func(address string, pid uint32)
 	OtherMembers        func() []string
@@ -73,6 +74,11 @@ type Deps struct {
 	EndReplaced func(ctx context.Context, primary cluster.Backend) error
 	// ReplayBlocked makes the sessions leave a standby whose WAL replay waits for a lock.
 	ReplayBlocked func(standby string, o cluster.Observation)
+	// WithoutPrimary is called after each update of the routing while the primary is absent.
+	WithoutPrimary func()
+	// ServerStopping makes the sessions leave a server that has been in a smart shutdown since the given time. It reports
+	// whether all have left.
+	ServerStopping func(backend string, since time.Time) bool
 	// StateChanged is called before each update of the routing, so that sessions can react to a pause.
 	StateChanged func()
 }
@@ -147,7 +153,8 @@ type Cluster struct {
 
 	mu struct {
 		sync.Mutex
-		databases map[string]*Database
+		databases     map[string]*Database
+		crashWarnings map[string]time.Time // by backend; see NoteCrashWarning
 	}
 }
 
@@ -159,7 +166,7 @@ func New(s *Settings, deps Deps) (*Cluster, error) {
 	}
 	c.ShardRoundRobins = make([]lb.WeightedRoundRobin, c.Metrics.Shards())
 	c.settings.Store(s)
-	c.mu.databases = make(map[string]*Database)
+	c.mu.databases, c.mu.crashWarnings = make(map[string]*Database), make(map[string]time.Time)
 	c.Connector = backend.New(s.Login, c.connectorDeps())
 	c.Accounts = c.Connector.Access
 	c.Verifiers = auth.NewStore(auth.StoreConfig{
@@ -249,7 +256,7 @@ func (c *Cluster) Run(ctx context.Context) {
 func (c *Cluster) followState(ctx context.Context) {
 	lapse := time.NewTimer(0)
 	defer lapse.Stop()
-	probed, blocked := make(map[string]time.Time), make(map[string]time.Time)
+	probed, blocked, left := make(map[string]time.Time), make(map[string]time.Time), make(map[string]time.Time)
 	for wasCut := false; ; {
 		changed, leased, cut := c.Changed(), c.Lease.Changed(), c.cut.Load()
 		var seen <-chan struct{}
@@ -268,6 +275,10 @@ func (c *Cluster) followState(ctx context.Context) {
 		}
 		wasCut = cut
 		c.reportBlockedStandbys(blocked)
+		c.leaveStoppingServers(left)
+		if c.Availability() == PrimaryAbsent {
+			c.WithoutPrimary()
+		}
 		select {
 		case <-ctx.Done():
 			return

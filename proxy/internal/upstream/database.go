@@ -77,6 +77,11 @@ func (d *Database) LastWriteTo(tables lb.Tables) (round uint64) {
 	return round
 }
 
+// LastSeenWriteTo is LastWriteTo for the time without a primary. See consistency.WriteTracker.LastSeen.
+func (d *Database) LastSeenWriteTo(tables lb.Tables) (round uint64) {
+	return d.cluster.writes.LastSeen(d.Name, tables)
+}
+
 // BeginCommit records in commit that the server process pid is committing writes to tables.
 func (d *Database) BeginCommit(commit *consistency.Commit, tables []lb.Tables, pid uint32) {
 	commit.Begin(d.cluster.writes.EntryFor(d.Name, tables), tables, pid)

@@ -27,6 +27,7 @@ type Routing struct {
 	Isolation string
 
 	openIn *cluster.State // the state from which the routing was built if the primary was open then, or else nil
+	outage outage
 }
 
 // PrimaryAvailability says whether sessions can use the primary.
@@ -36,7 +37,7 @@ const (
 	// PrimaryAbsent means that no primary is up or that this member has no lease on it. The WAL position of
 	// recent writes is then unknown.
 	PrimaryAbsent    PrimaryAvailability = iota
-	PrimarySuspended                     // the lease has expired, but may return in time, so reads still wait for their user's writes
+	PrimarySuspended                     // the lease has expired, but may return in time
 	PrimaryBlocked                       // the primary accepts no new work, so its share of the reads goes to standbys
 	PrimaryOpen
 )
@@ -48,8 +49,9 @@ func (a PrimaryAvailability) Leased() bool { return a == PrimaryBlocked || a == 
 // granted lease at once, as the pools do. Otherwise a read could wait for a primary that is known to be down, or miss
 // a write that a new primary has already confirmed. A lost lease shows only after UpdateRouting, which is safe because
 // the lease is checked before each write to the primary's socket.
-func (c *Cluster) Availability() PrimaryAvailability {
-	state := c.State()
+func (c *Cluster) Availability() PrimaryAvailability { return c.availability(c.State()) }
+
+func (c *Cluster) availability(state *cluster.State) PrimaryAvailability {
 	if r := c.Routing.Load(); r != nil && r.openIn == state {
 		return PrimaryOpen // the usual case needs no clock reading
 	}
@@ -75,8 +77,8 @@ func (c *Cluster) availabilityIn(state *cluster.State) (PrimaryAvailability, tim
 	}
 }
 
-// UpdateRouting recomputes the routing. It returns the remaining time of the lease, or 0 if there is none.
-// The caller must call it again after that time, because the expiry of a lease is not signaled.
+// UpdateRouting recomputes the routing. It returns the remaining time of the lease, or else the time until the primary has
+// been absent for hold.timeout, or 0. The caller must call it again after that time, because neither event is signaled.
 func (c *Cluster) UpdateRouting() time.Duration {
 	state := c.State()
 	primary, remaining := c.availabilityIn(state)
@@ -110,8 +112,9 @@ func (c *Cluster) UpdateRouting() time.Duration {
 		r.preferSite(state, site)
 	}
 	c.Metrics.Configure(state.Backends)
+	overdueIn := c.prepareOutage(r, state, primary)
 	c.Routing.Store(r)
-	return remaining
+	return max(remaining, overdueIn)
 }
 
 // replayWaits reports whether the standby's WAL replay waits for a lock. A read of that table would wait behind it.

@@ -234,6 +234,7 @@ func (s *stack) newUpstream(deps stackDeps) (*proxy.Upstream, error) {
 		ClusterSecret:       deps.secret,
 		Observations:        s.monitor.Observations,
 		ObservationsChanged: s.monitor.Changed,
+		Vitals:              s.monitor.Vitals,
 		WatchSetting:        s.monitor.WatchSetting,
 		RequestProbe:        s.monitor.RequestProbe,
 		GoesOn:              s.serverStillRunning,

@@ -1,0 +1,41 @@
+package upstream
+
+import (
+	"context"
+	"time"
+)
+
+// crashWindow is how long before the loss of a connection a warning may have arrived, and still concern the same crash.
+const crashWindow = 5 * time.Second
+
+// NoteCrashWarning records that a backend has ended a session's connection with SQLSTATE 57P02.
+func (c *Cluster) NoteCrashWarning(backend string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.crashWarnings[backend] = time.Now()
+}
+
+// ExamineLoss probes a server that has just closed a connection without a warning. crashed is true if it has warned
+// another connection of a crash, and running is true if it has not stopped at all. started identifies the server as
+// pool.BackendConn.Started does, and opened is when the connection was opened.
+func (c *Cluster) ExamineLoss(ctx context.Context, backend string, started uint64, opened time.Time) (crashed, running bool) {
+	since := time.Now().Add(-crashWindow)
+	if opened.After(since) {
+		since = opened
+	}
+	// A socket closes before the postmaster learns that its process has died, so the first probe may be too early.
+	for range 2 {
+		running = c.StillRunning(ctx, backend, started)
+		if c.warnedSince(backend, since) {
+			return true, false
+		}
+	}
+	return false, running
+}
+
+func (c *Cluster) warnedSince(backend string, t time.Time) bool {
+	c.mu.Lock()
+	ofSessions := c.mu.crashWarnings[backend]
+	c.mu.Unlock()
+	return ofSessions.After(t) || c.Vitals(backend).CrashWarning.After(t)
+}
