@@ -133,6 +133,8 @@ type Deps struct {
 	Kill         func(session uint64) error
 	// Routing returns this member's reads by database and reason. It may be nil.
 	Routing func() []Routing
+	// Lagging returns the standbys that have been beyond balance.max_lag for minutes, and since when. It may be nil.
+	Lagging func() map[string]time.Time
 	// RefusedClients returns how many clients a full primary or database has recently refused. It may be nil.
 	RefusedClients func() (n int, since time.Time)
 	// Hints returns advice on how this member's clients could be served faster. It may be nil.

@@ -119,6 +119,9 @@ func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.
 	if d.RefusedClients != nil {
 		s.RefusedClients, s.RefusedSince = d.RefusedClients()
 	}
+	if d.Lagging != nil {
+		s.Lagging = d.Lagging()
+	}
 	if d.FenceError != nil {
 		s.FenceError = d.FenceError()
 	}

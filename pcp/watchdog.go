@@ -135,9 +135,10 @@ type WatchdogStatus struct {
 	Awaited []string // members that may have taken over, and that a starting member waits for
 	// AwaitedSite and TakeoverOn are the values of those fields in CutOff.
 	AwaitedSite, TakeoverOn string
-	// Links and Interfaces describe the network of this member. They are known even without a leader.
-	Links      []cluster.MemberLink
-	Interfaces []cluster.InterfaceFault
+	// Links, Interfaces and AddressFaults describe the network of this member. They are known even without a leader.
+	Links         []cluster.MemberLink
+	Interfaces    []cluster.InterfaceFault
+	AddressFaults []cluster.AddressFault
 	// The remaining fields describe the limits of a cluster of two members. Unauthenticated readers see them too.
 	Indispensable []string  // members whose loss would stop writes
 	SlowDevices   []string  // a warning for each fence device that may need too long
@@ -158,7 +159,7 @@ func (s *WatchdogStatus) present(member string) bool {
 // this member, which is named self.
 func (s *WatchdogStatus) networkReports(reports cluster.Reports, self string, now time.Time) cluster.Reports {
 	own := reports[self]
-	own.At, own.MemberLinks, own.Interfaces = now, s.Links, s.Interfaces
+	own.At, own.MemberLinks, own.Interfaces, own.AddressFaults = now, s.Links, s.Interfaces, s.AddressFaults
 	all := cluster.Reports{self: own}
 	for name, r := range reports {
 		if name != self && s.present(name) {

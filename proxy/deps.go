@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/hostnames"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
@@ -48,6 +49,8 @@ type Deps struct {
 	// began is in microseconds since the Unix epoch; 0 means the instance that was seen last. GoesOn applies
 	// its own timeout.
 	GoesOn func(ctx context.Context, backend string, began uint64) bool
+	// Names has the last known addresses of the servers' host names. It may be nil.
+	Names *hostnames.Cache
 	// Sampler samples the servers' WAL positions on demand.
 	Sampler Sampler
 	// HealthStats returns the health check statistics of a backend.

@@ -92,6 +92,7 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 			return connectFor(ctx, u.cluster.Connector, b, t, r)
 		}),
 		Dial:           s.dialBackend,
+		Names:          deps.Names,
 		BelowTLS:       func(raw net.Conn) net.Conn { return &tlsTransport{Conn: raw} },
 		Builtins:       &s.builtins,
 		LoggedIn:       deps.LoggedIn,

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/internal/hostnames"
 	"github.com/pgproxy/pgproxy/internal/identity"
 )
 
@@ -102,7 +103,7 @@ func limitRetransmission(c *net.TCPConn) {
 // connect opens a TLS connection to one address, and verifies that it leads to the given member. If set is not
 // nil, the connection is in that set until it is closed.
 func (w *Watchdog) connect(ctx context.Context, member, address, protocol string, set *connSet) (*tls.Conn, error) {
-	conn, err := w.dialer(ctx, "tcp", address)
+	conn, err := w.deps.Names.Dial(ctx, address, hostnames.Member, w.dialer)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", member, err)
 	}

@@ -59,6 +59,7 @@
 //	checkLinks                  the checks of the links  reloads            ctx ends
 //	pingUntilFailure            checking one link        a timer            ctx ends, or the link is dropped
 //	connect                     one attempt of dialAny   -                  dialAny returns
+//	CheckUnique                 one own address          -                  CheckUnique returns
 //	leadership.run              periodic test writes     a timer            the leadership ends
 //	leadership.runQuorumRounds  quorum rounds            requests           the leadership ends
 //	leadership.sendNonce        one nonce request        -                  it is done, or after L/2

@@ -147,6 +147,25 @@ func (w *Watchdog) contacts() map[string]string {
 	return all
 }
 
+// Addresses returns each host:port that this member listens on or may connect to. It can contain duplicates.
+func (w *Watchdog) Addresses() []string {
+	if w.cfg.standalone() {
+		return nil
+	}
+	cfg, all := w.config(), []string{listenAddress(w.cfg.Listen)}
+	for _, m := range cfg.Members {
+		all = append(all, m.Addresses()...)
+	}
+	if w.node.Load() != nil {
+		for name, address := range w.contacts() {
+			if cfg.member(name) == nil {
+				all = append(all, address)
+			}
+		}
+	}
+	return all
+}
+
 // Others returns the sorted names of the other members of the cluster, with or without a vote.
 func (w *Watchdog) Others() []string {
 	if n := w.node.Load(); n != nil {

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -16,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/hostnames"
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/invite"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
@@ -36,6 +39,8 @@ type Deps struct {
 	StartWait time.Duration
 	// DiskWait returns the current failover.disk_wait. If it is nil, the default applies.
 	DiskWait func() time.Duration
+	// Names has the last known addresses of the members' host names. If it is nil, each connection needs the name server.
+	Names *hostnames.Cache
 
 	// Report builds this member's current report for the leader. It must return a new value on each call. The
 	// watchdog fills in Member, Witness, Format and Epoch. Report may be nil.
@@ -299,9 +304,19 @@ const reopenWait = 2 * time.Second
 // openPort opens the members' port. After a restart of Raft, the socket that was just closed can exist for another
 // moment, for example in a child process that has not yet executed its program.
 func (w *Watchdog) openPort(ctx context.Context) (net.Listener, error) {
+	address := listenAddress(w.cfg.Listen)
+	if name := w.deps.Names.Name(address); name != nil {
+		all, err := name.Addresses(ctx, hostnames.Member)
+		if err != nil {
+			return nil, err
+		}
+		_, port, _ := net.SplitHostPort(address)                   // Name has parsed it
+		preferred := max(slices.IndexFunc(all, netip.Addr.Is4), 0) // as in net.Listen
+		address = net.JoinHostPort(all[preferred].String(), port)
+	}
 	restarted := w.node.Load() != nil
 	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
-		port, err := w.listenPort(ctx, "tcp", listenAddress(w.cfg.Listen))
+		port, err := w.listenPort(ctx, "tcp", address)
 		if !restarted || !errors.Is(err, syscall.EADDRINUSE) || time.Since(began) >= reopenWait {
 			return port, err
 		}

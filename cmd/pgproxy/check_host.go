@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
@@ -38,6 +39,8 @@ func checkHost(f *configs.File) {
 	for i, address := range c.VIP {
 		if _, err := net.InterfaceByName(address.Interface); err != nil && address.Mode != vip.ModeHooks {
 			f.AddWarning(fmt.Sprintf("vip[%d].interface", i), "this host has no interface %s, so it cannot hold the virtual IP", address.Interface)
+		} else if o, found := address.FindObstacle(); found {
+			f.AddWarning(fmt.Sprintf("vip[%d].interface", i), "%s", diagnosis.AddressFault(o.Kind, o.Detail))
 		}
 	}
 }

@@ -365,3 +365,12 @@ func TestParametersOfOldVersions(t *testing.T) {
 		}
 	}
 }
+
+func TestNoteAboutHostNames(t *testing.T) {
+	for text, want := range map[string]bool{threeHosts: true, strings.ReplaceAll(threeHosts, "'server", "'10.0.0."): false, oneServer: false} {
+		result, _ := read(t, "pgpool.conf", map[string]string{"pgpool.conf": text})
+		if got := hasNote(result, Unsupported, "/etc/hosts"); got != want {
+			t.Errorf("a note recommends /etc/hosts: %t, want %t, for\n%s", got, want, text)
+		}
+	}
+}

@@ -30,6 +30,7 @@ func (t *translation) pgpool(text string) {
 	}
 	t.pgpoolPools(servers)
 	t.pgpoolFailover(servers, members)
+	t.recommendAddresses(servers, members)
 	if t.pgpoolRedirects(servers); len(servers) > 1 && t.doc.get("balance.mode") == nil {
 		t.addDifference("pgproxy chooses a server for each read, and passes over standbys that lag or lack the user's own writes (docs/load-balancing.md)")
 		// With every value of this parameter, pgpool-II balances a transaction's reads before its first write.
@@ -240,6 +241,17 @@ func hostLabel(host string) string {
 	}
 	label, _, _ := strings.Cut(host, ".")
 	return label
+}
+
+// recommendAddresses adds a note if a cluster with members lists a host by name.
+func (t *translation) recommendAddresses(servers []server, members []watchdogMember) {
+	isName := func(host string) bool { return hostLabel(host) != "" && !strings.HasPrefix(host, "/") }
+	named := slices.ContainsFunc(servers, func(s server) bool { return isName(s.host) }) ||
+		slices.ContainsFunc(members, func(m watchdogMember) bool { return isName(m.host) })
+	if named && len(members) > 0 {
+		t.addDifference("hosts are listed by name. pgproxy remembers their addresses during a DNS outage, but PostgreSQL does not, so a standby could not follow a new primary. " +
+			"Use IP addresses, or list the names in /etc/hosts on every host (docs/networks.md)")
+	}
 }
 
 // onlyEcho matches a shell command that only prints a message.

@@ -207,6 +207,20 @@ groups:
         annotations:
           summary: "{{ $labels.member }} does not reach its gateway"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#gateway_unreachable
+      - alert: PgproxyAddressUnrouted
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="address_unrouted"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} cannot answer the clients of a virtual IP"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#address_unrouted
+      - alert: PgproxyNameUnresolved
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="name_unresolved"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} cannot resolve the name of a member or a server"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#name_unresolved
       - alert: PgproxyLinkDown
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="link_down"}) == 1
         for: 1m
@@ -480,6 +494,20 @@ groups:
         annotations:
           summary: "{{ $labels.member }} runs with another configuration than other members"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#members_differ
+      - alert: PgproxyAddressDetour
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="address_detour"}) >= 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.member }} answers the clients of a virtual IP through another interface"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#address_detour
+      - alert: PgproxyStandbyLags
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="standby_lags"}) >= 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.backend }} stays too far behind to serve reads"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#standby_lags
       - alert: PgproxyNoReaders
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="no_readers"}) >= 0
         for: 15m

@@ -69,6 +69,7 @@ var imports = map[string]struct {
 	"internal/pgupgrade":           {nil, "it only runs PostgreSQL's programs, and must not decide for the cluster"},
 	"internal/volumes":             {[]string{"internal/atomicfile"}, "it only reads the tables of mounts, and replaces one file"},
 	"internal/hbablock":            {[]string{"internal/atomicfile", "internal/inputlimit"}, "it only needs to read and replace one file"},
+	"internal/hostnames":           {[]string{"internal/atomicfile", "internal/exhaustion", "internal/pgaddr"}, "it only resolves names, and replaces one file"},
 	"internal/pgconf":              {[]string{"internal/inputlimit"}, "it only needs to limit the files that it reads"},
 	"internal/invite":              {[]string{"internal/inputlimit", "internal/pgconf", "internal/shellquote"}, "both ends of the join protocol use it, and it only needs to read files and to quote a command line"},
 	"internal/identity":            {nil, "certificates are derived from the secret alone"},
@@ -133,7 +134,7 @@ const keepersApart = "a keeper gets what it needs from the agent or from another
 // module unless the imports table allows it.
 var shared = []string{
 	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/signalsql", "internal/sqlquote", "internal/textfile", "internal/unixsocket", "internal/volumes",
-	"internal/claim", "internal/cpulimit", "internal/hbablock", "internal/inputlimit", "internal/invite", "internal/keepalive", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/timing", "internal/version",
+	"internal/claim", "internal/cpulimit", "internal/hbablock", "internal/hostnames", "internal/inputlimit", "internal/invite", "internal/keepalive", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/timing", "internal/version",
 }
 
 // testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link

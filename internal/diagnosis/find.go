@@ -31,6 +31,9 @@ type Snapshot struct {
 
 	PauseLimit time.Duration // the longest expected pause with which a planned change proceeds
 
+	// Lagging has the standbys that have been beyond balance.max_lag for minutes, and since when.
+	Lagging map[string]time.Time
+
 	// RefusedClients is the number of clients that a full primary or database has refused since RefusedSince.
 	RefusedClients int
 	RefusedSince   time.Time
@@ -70,7 +73,7 @@ var rules = []func(*Snapshot) []Finding{
 	recorded, commitsWouldWait, reportsMissing, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, foreignTimeline, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall, siteSpelling, addressFar,
-	primary, crashRecovery, stalledWork, slowReplay, servers, outdatedServers, members, frequentSilences, refusedClients,
+	primary, crashRecovery, stalledWork, slowReplay, laggingStandbys, servers, outdatedServers, members, frequentSilences, refusedClients,
 }
 
 // Find returns the current problems and notes.

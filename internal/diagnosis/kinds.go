@@ -243,6 +243,20 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member does not reach its gateway"},
 	},
 	{
+		Name: "address_unrouted", Public: unchanged,
+		Text:    "this host cannot answer clients in the subnet of the virtual IP %s",
+		Meaning: "The interface of a virtual IP has [no route to that subnet](networks.md#what-a-virtual-ip-needs), or ignores ARP requests. Clients time out whenever this member holds the address.",
+		Remedy:  "Run the command in the message on that host, and make the change permanent in its network configuration.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot answer the clients of a virtual IP"},
+	},
+	{
+		Name: "name_unresolved", Public: public.Always("a host name"),
+		Text:    "it can no longer resolve %s; repair DNS, or add each name to /etc/hosts on that host",
+		Meaning: "The [host name](networks.md#host-names) of a member or a server no longer resolves. Elections still work, but a standby cannot follow a new primary by that name.",
+		Remedy:  "Repair the name server or its record, or add the name to `/etc/hosts` on all hosts.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot resolve the name of a member or a server"},
+	},
+	{
 		Name: "link_down", Public: unchanged,
 		Text:    "it cannot reach %s; check that network",
 		Meaning: "A member does not reach one [address](networks.md) of another running member.",
@@ -552,6 +566,20 @@ var Kinds = []Kind{
 		Meaning: "A member runs with [other keys or client rules](shared-configuration.md#compare-the-hosts) than other members.",
 		Remedy:  "Run `pgproxy config diff`. Make the values equal, unless the difference is intended.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "$member runs with another configuration than other members"},
+	},
+	{
+		Name: "address_detour", Severity: Note, Public: unchanged,
+		Text:    "this host answers through a gateway on another interface, which may not reach clients in the subnet of the virtual IP %s",
+		Meaning: "The interface of a virtual IP has [no route to that subnet](networks.md#what-a-virtual-ip-needs), so responses take a gateway on another interface. A firewall usually drops them.",
+		Remedy:  "Run the command in the message on that host, and make the change permanent in its network configuration.",
+		Alert:   Alert{Level: "info", For: "15m", Summary: "$member answers the clients of a virtual IP through another interface"},
+	},
+	{
+		Name: "standby_lags", Severity: Note,
+		Text:    "this standby stays further behind than balance.max_lag, so it serves no reads; check its disk, its CPU and its link to the primary",
+		Meaning: "A standby has been beyond `balance.max_lag` for two minutes, although it advances. A standby whose agent reports `recovery_min_apply_delay` is exempt.",
+		Remedy:  "[Find the bottleneck](troubleshooting.md#a-standby-lags), or raise `balance.max_lag`. Give a delayed standby without an agent `weight: 0`.",
+		Alert:   Alert{Level: "warning", For: "5m", Summary: "$backend stays too far behind to serve reads"},
 	},
 	{
 		Name: "no_readers", Severity: Note, Public: public.Text,

@@ -86,8 +86,8 @@ func (s *Snapshot) neverReached(a cluster.Address) (Finding, bool) {
 // networkProblemAfter is how long a fault of a link or an interface must last to be a problem.
 const networkProblemAfter = 3 * time.Second
 
-// network finds the faults of the members' links and interfaces, with one finding for each member and kind. It
-// ignores the links to a member without a report, because the loss of a whole member is a problem of its own.
+// network finds the faults of the members' links, interfaces and addresses, with one finding for each member and kind.
+// It ignores the links to a member without a report, because the loss of a whole member is a problem of its own.
 func network(s *Snapshot) (all []Finding) {
 	for _, member := range slices.Sorted(maps.Keys(s.Network)) {
 		r := s.Network[member]
@@ -109,6 +109,9 @@ func network(s *Snapshot) (all []Finding) {
 				add("gateway_unreachable", f.Gateways+" on "+f.Interface, f.For)
 			}
 		}
+		for _, f := range r.AddressFaults {
+			add(f.Kind, f.Detail, f.For)
+		}
 		for _, l := range r.MemberLinks {
 			// A member that has just started may not have been checked again yet.
 			if l.State == cluster.LinkDown && s.Network[l.To].Up >= networkProblemAfter {
@@ -121,3 +124,6 @@ func network(s *Snapshot) (all []Finding) {
 	}
 	return all
 }
+
+// AddressFault returns the text of the finding for a cluster.AddressFault.
+func AddressFault(kind, detail string) string { return found(Finding{Kind: kind}, detail).Text }

@@ -67,6 +67,28 @@ func slowReplay(s *Snapshot) []Finding {
 	return []Finding{found(Finding{Kind: "replay_slow"}, fmt.Sprintf("%s needs about %v", best.Backend, best.ReplayTime.Round(time.Second)))}
 }
 
+// laggingStandbys notes the standbys that stay beyond balance.max_lag, unless that is intended or a problem explains it.
+func laggingStandbys(s *Snapshot) (all []Finding) {
+	if s.CutOff || s.State.UpPrimary() == nil {
+		return nil
+	}
+	for i := range s.State.Backends {
+		b := &s.State.Backends[i]
+		since, lags := s.Lagging[b.Name]
+		mayBeDelayed := b.Weight == 0 // only an agent reports recovery_min_apply_delay
+		if b.Agent != "" {
+			mayBeDelayed = s.agent(b) == nil || s.agent(b).Delayed
+		}
+		stuck := slices.ContainsFunc(s.State.Problems, func(p cluster.Problem) bool {
+			return p.Backend == b.Name && (p.Kind == cluster.ProblemNotStreaming || p.Kind == cluster.ProblemNotReplaying)
+		})
+		if lags && b.Status == cluster.StatusUp && !mayBeDelayed && !stuck {
+			all = append(all, found(Finding{Kind: "standby_lags", Backend: b.Name, Since: since}, ""))
+		}
+	}
+	return all
+}
+
 // addVacuumHolds extends the problems of absent standbys whose slots hold back vacuum, and adds one for each slot that
 // the primary's agent could not release.
 func (s *Snapshot) addVacuumHolds(all []Finding) []Finding {

@@ -59,3 +59,31 @@ func TestWorkRules(t *testing.T) {
 		}
 	}
 }
+
+func TestLaggingStandbys(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		change func(s *cluster.State, b *cluster.Backend, l *cluster.Local)
+		want   int
+	}{
+		{"with an agent", func(*cluster.State, *cluster.Backend, *cluster.Local) {}, 1},
+		{"delayed", func(_ *cluster.State, _ *cluster.Backend, l *cluster.Local) { l.Delayed = true }, 0},
+		{"no agent", func(_ *cluster.State, b *cluster.Backend, _ *cluster.Local) { b.Agent, b.Weight = "", 1 }, 1},
+		{"no agent and no weight", func(_ *cluster.State, b *cluster.Backend, _ *cluster.Local) { b.Agent = "" }, 0},
+		{"detached", func(_ *cluster.State, b *cluster.Backend, _ *cluster.Local) { b.Status = cluster.StatusDetached }, 0},
+		{"stuck", func(s *cluster.State, _ *cluster.Backend, _ *cluster.Local) {
+			s.Problems = []cluster.Problem{{Kind: cluster.ProblemNotReplaying, Backend: "h2"}}
+		}, 0},
+	} {
+		state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{
+			{Name: "h1", Status: cluster.StatusUp, Role: cluster.RolePrimary, Weight: 1},
+			{Name: "h2", Status: cluster.StatusUp, Role: cluster.RoleStandby, Agent: "h2"},
+		}}
+		local := &cluster.Local{Backend: "h2"}
+		tt.change(state, &state.Backends[1], local)
+		reports := cluster.Reports{"h2": {At: testStart, Report: cluster.Report{Local: local}}}
+		if got := laggingStandbys(&Snapshot{Now: testStart, State: state, Reports: reports, Lagging: map[string]time.Time{"h2": testStart}}); len(got) != tt.want {
+			t.Errorf("%s: got %v, want %d findings", tt.name, got, tt.want)
+		}
+	}
+}

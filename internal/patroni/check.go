@@ -17,6 +17,7 @@ type Checked struct {
 	Backends     []cluster.Spec // the configured backends, or Patroni's members if there are none
 	FailoverTime time.Duration  // see Tracker.FailoverTime
 	Troubles     []string       // everything that would keep a Tracker from following Patroni
+	Unbalanced   []string       // the backends with the tag noloadbalance
 }
 
 // Check asks Patroni once, for pgproxy check --servers.
@@ -55,8 +56,11 @@ func (c *Client) check(ctx context.Context, timeout time.Duration, backends []cl
 			backends = append(backends, m.Spec())
 		}
 	}
-	var names, urls []string
+	var names, urls, unbalanced []string
 	for _, b := range backends {
+		if m := k.memberOf(b); m != nil && m.NoLoadBalance {
+			unbalanced = append(unbalanced, b.Name)
+		}
 		if url := k.urlOf(b, &c.cfg); url != "" && !slices.Contains(failed, url) {
 			names, urls = append(names, b.Name), append(urls, url)
 		}
@@ -66,5 +70,5 @@ func (c *Client) check(ctx context.Context, timeout time.Duration, backends []cl
 		k.servers[names[i]] = &server{url: a.url}
 		k.hear(k.servers[names[i]], sent, a.status, a.err)
 	}
-	return Checked{backends, k.currentTimers().failoverTime(), slices.Concat(troubles, k.mismatches(backends, &c.cfg), k.troubles(sent.Time))}
+	return Checked{backends, k.currentTimers().failoverTime(), slices.Concat(troubles, k.mismatches(backends, &c.cfg), k.troubles(sent.Time)), unbalanced}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/hostnames"
 )
 
 const (
@@ -32,6 +33,9 @@ const (
 
 // Client sends requests to Patroni's REST API. It is safe for concurrent use.
 type Client struct {
+	// Names has the last known addresses of Patroni's host names. It may be nil, and is set before the first request.
+	Names *hostnames.Cache
+
 	cfg       Config
 	seeds     []string // cfg.URLs without their suffixes
 	password  string
@@ -76,9 +80,15 @@ func (c *Client) newTransport() (_ http.RoundTripper, err error) {
 	}
 	// The transport finishes a dial even after its request has timed out, so the dial needs its own limits.
 	return &http.Transport{
-		DialContext:     (&net.Dialer{Timeout: maxRequestTimeout}).DialContext,
+		DialContext:     c.dial,
 		TLSClientConfig: config, TLSHandshakeTimeout: maxRequestTimeout, DisableKeepAlives: true,
 	}, nil
+}
+
+func (c *Client) dial(ctx context.Context, _, address string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, maxRequestTimeout)
+	defer cancel()
+	return c.Names.Dial(ctx, address, hostnames.Server, new(net.Dialer).DialContext)
 }
 
 // get decodes the JSON response to a request, and returns its HTTP status. Any status other than 200 and

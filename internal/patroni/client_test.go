@@ -8,16 +8,20 @@ import (
 	"io"
 	"log"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/hostnames"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
@@ -74,6 +78,9 @@ func TestTLSAndPassword(t *testing.T) {
 	right.CertFile, right.KeyFile = ca.Files("pgproxy")
 	got := check(t, right, "right")
 	wantTrouble(t, got, "")
+	if want := []string{"h1"}; !slices.Equal(got.Unbalanced, want) {
+		t.Errorf("the backends with noloadbalance are %v, want %v", got.Unbalanced, want)
+	}
 	if want := []cluster.Spec{{Name: "h1", Address: "127.0.0.1:5432", Weight: 1}}; !slices.Equal(got.Backends, want) || got.FailoverTime != 45*time.Second {
 		t.Errorf("Check returns %+v", got)
 	}
@@ -161,5 +168,26 @@ func TestRestartWithoutConfiguredURL(t *testing.T) {
 			t.Fatalf("the report is %+v", r)
 		}
 		configured.Close()
+	}
+}
+
+// TestNameServerFails checks that the requests, on which the lease depends, continue with the last known address.
+func TestNameServerFails(t *testing.T) {
+	server := httptest.NewServer(leaderAPI(nil))
+	defer server.Close()
+	client, err := NewClient(Config{URLs: []string{strings.Replace(server.URL, "127.0.0.1", "h1.test", 1)}}, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var answered atomic.Bool
+	client.Names = hostnames.New(slog.New(slog.DiscardHandler))
+	client.Names.Lookup = func(context.Context, string, string) ([]netip.Addr, error) {
+		if answered.Swap(true) {
+			return nil, &net.DNSError{IsTimeout: true}
+		}
+		return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
+	}
+	for range 2 {
+		wantTrouble(t, client.check(t.Context(), time.Minute, nil), "")
 	}
 }

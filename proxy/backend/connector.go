@@ -4,15 +4,14 @@ import (
 	"context"
 	"log/slog"
 	"net"
-	"net/netip"
 	"runtime"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/hostnames"
 	"github.com/pgproxy/pgproxy/internal/loginlog"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -57,6 +56,8 @@ type Deps struct {
 	BelowTLS func(raw net.Conn) net.Conn
 	// Dial opens a TCP or Unix connection.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// Names resolves the host names of the servers. If it is nil, the Connector has a cache of its own.
+	Names *hostnames.Cache
 	// Builtins lets the catalogs of several databases and clusters share memory. If it is nil, they share none.
 	Builtins *lb.Builtins
 	Log      *slog.Logger
@@ -85,9 +86,6 @@ type Connector struct {
 	handshakes *cpulimit.Limiter
 	// certificates has the faults of the servers' certificates, by address.
 	certificates certfile.Watch
-	// names maps host:port to its *hostName. lookupHost is replaced only by tests.
-	names      sync.Map
-	lookupHost func(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
 // New returns a Connector. It does not open any connections.
@@ -95,7 +93,10 @@ func New(r *Rules, deps Deps) *Connector {
 	if deps.LoggedIn == nil {
 		deps.LoggedIn = func(string, uint32) {}
 	}
-	c := &Connector{Patience: time.Second, deps: deps, lookupHost: lookupHost, catalogs: catalogCache{builtins: deps.Builtins}}
+	if deps.Names == nil {
+		deps.Names = hostnames.New(deps.Log)
+	}
+	c := &Connector{Patience: time.Second, deps: deps, catalogs: catalogCache{builtins: deps.Builtins}}
 	c.rules.Store(r)
 	c.handshakes = cpulimit.New(runtime.GOMAXPROCS(0) / 2)
 	c.monitor = newMonitor(c)

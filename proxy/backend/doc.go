@@ -24,8 +24,6 @@
 // accountQueries.run owns the monitor connection that looks up the role and database of each login. It runs
 // only while lookups are pending, and Close waits for it.
 //
-// hostName.lookUp starts a goroutine for each DNS lookup, which ends after lookupTimeout at the latest.
-//
 // All other code runs in the caller's goroutine. Rules are immutable. Cached data is protected by mutexes,
 // which are never held during I/O.
 package backend

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/hostnames"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 )
 
@@ -46,7 +47,7 @@ func TestHostNames(t *testing.T) {
 						{Name: "p", Status: cluster.StatusUp}, {Name: "b", Address: "db.test:5432", Role: role, Status: cluster.StatusUp},
 					}}
 				}
-				c.lookupHost = func(ctx context.Context, _, _ string) (all []netip.Addr, err error) {
+				c.deps.Names.Lookup = func(ctx context.Context, _, _ string) (all []netip.Addr, err error) {
 					text := answer.Load().(string)
 					switch text {
 					case "silent":
@@ -71,7 +72,7 @@ func TestHostNames(t *testing.T) {
 				}
 				for i, step := range strings.Fields(test.script) {
 					if step == "later" {
-						<-time.After(rotationMemory)
+						<-time.After(hostnames.RotationMemory)
 						continue
 					}
 					text, want, _ := strings.Cut(step, ">")
@@ -81,19 +82,19 @@ func TestHostNames(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 					_, err := c.open(ctx, "db.test:5432", nil)
 					cancel()
-					if slow := time.Since(began) > lookupWait; reached != want || (err != nil) != (want == "-") || slow && want != "-" && i > 0 {
+					if slow := time.Since(began) > hostnames.LookupWait; reached != want || (err != nil) != (want == "-") || slow && want != "-" && i > 0 {
 						t.Errorf("step %d, %s: reached %s after %v: %v", i, step, reached, time.Since(began), err)
 					}
-					<-time.After(lookupRepeat)
+					<-time.After(hostnames.LookupRepeat)
 				}
-				<-time.After(lookupTimeout)
+				<-time.After(hostnames.LookupTimeout)
 			})
 		})
 	}
 }
 
 // TestMovedWithSlowNameServer checks that a probe's connection is compared with the last answer if the current lookup
-// takes longer than lookupWait.
+// takes longer than hostnames.LookupWait.
 func TestMovedWithSlowNameServer(t *testing.T) {
 	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
@@ -107,16 +108,20 @@ func TestMovedWithSlowNameServer(t *testing.T) {
 	defer tcp.Close()
 	// This test uses the real clock, on which two timers of the same length fire in either order.
 	c := withTLS(t, DefaultTLS())
-	c.lookupHost = func(context.Context, string, string) ([]netip.Addr, error) {
-		<-t.Context().Done()
+	var answered sync.Map
+	c.deps.Names.Lookup = func(_ context.Context, _, host string) ([]netip.Addr, error) {
+		if _, again := answered.LoadOrStore(host, true); again {
+			<-t.Context().Done()
+		}
 		return []netip.Addr{netip.MustParseAddr("192.0.2.2")}, nil
 	}
 	var probes sync.WaitGroup
 	var missed atomic.Int32
 	for i := range 200 {
 		to, _ := pgaddr.Parse(fmt.Sprintf("db%d.test:5432", i))
-		conn := &namedConn{TCPConn: tcp, name: c.nameOf(to), to: to}
-		conn.name.record(&lookup{began: time.Now()}, []netip.Addr{netip.MustParseAddr("192.0.2.2")}, nil)
+		conn := &namedConn{TCPConn: tcp, connector: c, to: to}
+		_, err := c.nameOf(to).Addresses(t.Context(), hostnames.Server)
+		must(t, err)
 		probes.Go(func() {
 			if !conn.Moved(t.Context()) {
 				missed.Add(1)

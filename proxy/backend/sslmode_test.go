@@ -158,7 +158,7 @@ func byPgproxy(t *testing.T, server *pgtest.Server, c sslCase) map[string]string
 	to.deps.Dial = func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, server.Address())
 	}
-	to.lookupHost = func(context.Context, string, string) ([]netip.Addr, error) {
+	to.deps.Names.Lookup = func(context.Context, string, string) ([]netip.Addr, error) {
 		return []netip.Addr{netip.MustParseAddrPort(server.Address()).Addr()}, nil
 	}
 	b := cluster.Backend{Name: "h1", Address: net.JoinHostPort(c.host, strconv.Itoa(server.Port))}

@@ -11,8 +11,8 @@
 // scope: Linux ignores the deprecated flag when it selects an IPv4 source address, but never selects a
 // host-scoped address for a connection to another host. A route for the wider prefix would use the virtual IP
 // as its source and would expire with it, even if the host's own address had created the route. The host
-// therefore needs its own address in the clients' subnet, or a route to that subnet. The kernel answers ARP
-// requests for the address unless arp_ignore is 2 or higher, in which case Run logs a warning.
+// therefore needs its own address in the clients' subnet, or a route to that subnet. Config.FindObstacle checks
+// that, and the sysctl arp_ignore.
 //
 // Modes:
 //

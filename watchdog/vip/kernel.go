@@ -5,10 +5,8 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -178,20 +176,4 @@ func checkPrivileges() error {
 		return errPrivileges
 	}
 	return nil
-}
-
-// ignoresARP reports whether arp_ignore is 2 or higher for the interface, in which case the kernel does not
-// answer ARP requests for a host-scoped /32 address. Linux uses the greater of the "all" value and the
-// interface's own (see its ip-sysctl documentation).
-func ignoresARP(iface string) bool {
-	for _, name := range []string{"all", iface} {
-		text, err := os.ReadFile("/proc/sys/net/ipv4/conf/" + name + "/arp_ignore")
-		if err != nil {
-			continue
-		}
-		if level, err := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && level >= 2 {
-			return true
-		}
-	}
-	return false
 }

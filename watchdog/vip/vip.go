@@ -138,8 +138,7 @@ func (h *Holder) Run(ctx context.Context) error {
 	return nil
 }
 
-// prepare removes leftover virtual IPs from this host, and logs missing capabilities and unsuitable
-// arp_ignore settings.
+// prepare removes leftover virtual IPs from this host, and logs missing capabilities and obstacles.
 func (h *Holder) prepare(k kernel) error {
 	if len(h.kernelAddrs) == 0 {
 		return nil
@@ -154,9 +153,8 @@ func (h *Holder) prepare(k kernel) error {
 		h.log.Error("virtual IP: cannot remove an address left by an earlier process; it expires within 2.5 s", "error", err)
 	}
 	for i := range h.cfgs {
-		if c := &h.cfgs[i]; c.Mode != ModeHooks && c.prefix().Addr().Is4() && ignoresARP(c.Interface) {
-			h.log.Warn("the kernel will not answer ARP requests for the virtual IP: sysctl arp_ignore must be 0 or 1",
-				"address", c.Address, "interface", c.Interface)
+		if o, found := h.cfgs[i].FindObstacle(); found {
+			h.log.Warn("virtual IP: clients in its subnet may get no response from this host", "why", o.Detail)
 		}
 	}
 	return nil

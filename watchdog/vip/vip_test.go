@@ -356,7 +356,7 @@ func TestPermanentAddressIsTheOperators(t *testing.T) {
 }
 
 // TestARPIgnore checks that arp_ignore 1, which load balancer manuals recommend, is harmless. With arp_ignore
-// 2, the kernel does not answer for the address, and pgproxy must log a warning.
+// 3, the kernel does not answer for the address, and pgproxy must log a warning.
 func TestARPIgnore(t *testing.T) {
 	t.Parallel()
 	l := newLAN(t)
@@ -373,7 +373,7 @@ func TestARPIgnore(t *testing.T) {
 		t.Errorf("a warning although the address can be reached:\n%s", m.log.String())
 	}
 	m.stop()
-	set("2")
+	set("3")
 	m = h1.run(eth4)
 	// The log arrives on a different pipe than the status that run waits for.
 	await.True(t, "a warning", func() bool { return m.logged("level=WARN", "arp_ignore", text4) == 1 })

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/hostnames"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -58,6 +59,7 @@ type Deps struct {
 	WatchSetting        func(name string)
 	StillRunning        func(ctx context.Context, backend string, began uint64) bool
 	Sampler             Sampler
+	Names               *hostnames.Cache
 	Secret              []byte
 	Log                 *slog.Logger
 
@@ -336,6 +338,7 @@ func (c *Cluster) connectorDeps() backend.Deps {
 		MakeRoom: func(backend string, as auth.AccountName, code, routine string) bool {
 			return c.Pools.MakeRoom(backend, pool.User{Database: as.Database, Name: as.User}, code, routine)
 		},
+		Names:       c.Names,
 		Builtins:    c.Builtins,
 		LoggedIn:    c.LoggedIn,
 		CheckServer: c.checkServer,

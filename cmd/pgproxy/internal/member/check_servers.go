@@ -121,7 +121,10 @@ func checkBackend(ctx context.Context, cfg *configs.Config, servers *backend.Con
 		warnings = append(warnings, fmt.Sprintf("%s: cannot check the monitor role: %s", b.Name, reasonOf(err)))
 	}
 	warnings = append(warnings, policyWarnings(b.Name, conn.ParameterStatus("server_version"))...)
-	warnings = append(warnings, probeWarnings(ctx, cfg, b.Name, probeConfig)...)
+	unusable := probeWarnings(ctx, cfg, b.Name, probeConfig)
+	if warnings = append(warnings, unusable...); len(unusable) == 0 {
+		warnings = append(warnings, feedbackWarnings(ctx, cfg, b, conn)...)
+	}
 	return append(warnings, servers.TryLogins(ctx, cluster.Backend{Name: b.Name, Address: b.Address}, clients.fixed, clients.ownRoles)...), found
 }
 

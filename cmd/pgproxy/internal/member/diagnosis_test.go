@@ -109,6 +109,19 @@ var provoke = map[string]func(*situation){
 		s.state.Addresses, s.h2.Links = []cluster.Address{{Address: "10.0.0.9/24", Holder: "h2"}}, []cluster.Link{{Address: "10.0.0.9/24", Held: true}}
 		s.h1.NeverReached = []cluster.Unreached{{Address: "10.0.0.9/24", Holder: "h2", For: time.Hour}}
 	},
+	"name_unresolved": func(s *situation) {
+		s.h2.AddressFaults = []cluster.AddressFault{{Kind: cluster.NameUnresolved, Detail: mark, For: time.Hour}}
+	},
+	"address_unrouted": func(s *situation) {
+		s.membership.AddressFaults = []cluster.AddressFault{{Kind: cluster.AddressUnrouted, Detail: "10.0.0.9/24", For: time.Hour}}
+	},
+	"address_detour": func(s *situation) {
+		s.h2.AddressFaults = []cluster.AddressFault{{Kind: cluster.AddressDetour, Detail: "10.0.0.9/24", For: time.Hour}}
+	},
+	"standby_lags": func(s *situation) {
+		lagging := map[string]time.Time{"h2": time.Now()}
+		s.deps.Lagging = func() map[string]time.Time { return lagging }
+	},
 	"link_down": func(s *situation) {
 		s.h2.MemberLinks = []cluster.MemberLink{{To: "h1", Address: "10.0.0.11:9000", State: cluster.LinkDown, For: time.Hour}}
 	},

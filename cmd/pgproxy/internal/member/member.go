@@ -51,6 +51,10 @@ func Run(ctx context.Context, f *ConfigFile, o Options) error {
 	if err != nil {
 		return err
 	}
+	// No component may run before this check: they would remove the other process's virtual IPs, or start a copied server.
+	if err := m.main.watchdog.CheckUnique(ctx); err != nil {
+		return err
+	}
 	registerLogMetrics(m.registry, o.Log)
 	m.startShared(shared)
 	m.reloader = newReloader(m, f, o.Hangup)
@@ -89,6 +93,7 @@ type member struct {
 	missing                missingAddresses
 	offline                offlineLinks
 	interfaces             interfaceWatch
+	obstacles              lasting[vip.Obstacle] // written by watchObstacles
 	notifyFailures         logthrottle.Throttle
 	changes                notify.Notifier      // notified when the cluster state or the lease changes
 	registry               *prometheus.Registry // metrics of the process
@@ -240,6 +245,7 @@ func (m *member) run(ctx context.Context) error {
 	if m.keeper != nil {
 		start("disk", m.keeper.Run)
 	}
+	start("obstacles", m.watchObstacles)
 	start("links", m.nudgeOnLinkChange)
 	if m.main.operator != nil {
 		start("pcp", m.main.operator.Run)

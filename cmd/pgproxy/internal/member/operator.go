@@ -97,7 +97,7 @@ func (s *stack) operatorDeps() pcp.Deps {
 		TakeoverIgnoringStopped: s.watchdog.TakeoverIgnoringStopped,
 
 		Outcome: s.outcome, Fault: s.fault, FenceError: s.watchdog.FenceError, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
-		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing,
+		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing, Lagging: s.lagging.confirmed,
 		RefusedClients: s.upstream.RefusedClients,
 		Pools:          s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
 		DrainAddress: s.member.drainForMove,
@@ -233,6 +233,7 @@ func (s *stack) watchdogStatus(ctx context.Context) pcp.WatchdogStatus {
 	status := s.watchdog.Status(ctx)
 	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, Links: s.watchdog.Links(), Awaited: status.Awaited}
 	out.AwaitedSite, out.TakeoverOn = status.AwaitedSite, s.watchdog.TakeoverHost(s.monitor.Observations())
+	out.AddressFaults = s.addressFaults()
 	if s.cfg.Watchdog != nil {
 		out.Interfaces, out.Started = s.member.interfaces.current(), s.member.began
 		out.Indispensable, out.SlowDevices = s.watchdog.Indispensable(), s.watchdog.SlowDevices()

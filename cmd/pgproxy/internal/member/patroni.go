@@ -4,22 +4,29 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/hostnames"
 	"github.com/pgproxy/pgproxy/internal/patroni"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// newPatroniClient returns the client for the section failover.patroni.
-func newPatroniClient(cfg *patroni.Config) (*patroni.Client, error) {
+// newPatroniClient returns the client for the section failover.patroni. names may be nil.
+func newPatroniClient(cfg *patroni.Config, names *hostnames.Cache) (*patroni.Client, error) {
 	password, err := readSecret("failover.patroni.password_file", cfg.PasswordFile)
 	if err != nil {
 		return nil, err
 	}
-	return patroni.NewClient(*cfg, password)
+	client, err := patroni.NewClient(*cfg, password)
+	if err != nil {
+		return nil, err
+	}
+	client.Names = names
+	return client, nil
 }
 
 // addPatroni creates the tracker if failover.mode is patroni.
@@ -27,7 +34,7 @@ func (s *stack) addPatroni() error {
 	if !s.cfg.FollowsPatroni() {
 		return nil
 	}
-	client, err := newPatroniClient(s.cfg.Failover.Patroni)
+	client, err := newPatroniClient(s.cfg.Failover.Patroni, s.names)
 	if err != nil {
 		return err
 	}
@@ -45,7 +52,7 @@ func (s *stack) preparePatroni(now *activeConfig) (use func(), err error) {
 	if s.patroni == nil || now.Failover.Patroni == nil {
 		return func() {}, nil
 	}
-	client, err := newPatroniClient(now.Failover.Patroni)
+	client, err := newPatroniClient(now.Failover.Patroni, s.names)
 	return func() { s.patroni.Configure(client) }, err
 }
 
@@ -97,7 +104,7 @@ func checkPatroni(ctx context.Context, cfg *configs.Config) (*configs.Config, []
 	if !cfg.FollowsPatroni() {
 		return cfg, nil
 	}
-	client, err := newPatroniClient(cfg.Failover.Patroni)
+	client, err := newPatroniClient(cfg.Failover.Patroni, nil)
 	if err != nil {
 		return cfg, []string{err.Error()}
 	}
@@ -107,9 +114,15 @@ func checkPatroni(ctx context.Context, cfg *configs.Config) (*configs.Config, []
 		notices = append(notices, "patroni: "+trouble)
 	}
 	completed := *cfg
+	completed.Backends = slices.Clone(cfg.Backends)
 	if len(cfg.Backends) == 0 {
 		for _, b := range found.Backends {
-			completed.Backends = append(completed.Backends, proxy.BackendConfig{Name: b.Name, Address: b.Address})
+			completed.Backends = append(completed.Backends, proxy.BackendConfig{Name: b.Name, Address: b.Address, Weight: b.Weight})
+		}
+	}
+	for i, b := range completed.Backends {
+		if slices.Contains(found.Unbalanced, b.Name) {
+			completed.Backends[i].Weight = 0
 		}
 	}
 	return &completed, notices

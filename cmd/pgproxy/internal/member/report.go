@@ -29,6 +29,7 @@ func (s *stack) report() cluster.Report {
 		Keys: map[string]string{"failover.mode": string(s.cfg.Failover.Mode)},
 	}
 	r.Probes, r.Outcome, r.Patroni = s.probeResults(), s.outcome(), s.patroniReport()
+	r.AddressFaults = s.addressFaults()
 	r.FailingHooks, r.FailingHooksFor = s.hooks.Failing()
 	if faults := s.certificateFaults.Load(); faults != nil {
 		r.Certificates = *faults

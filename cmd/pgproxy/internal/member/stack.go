@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -19,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/claim"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/hook"
+	"github.com/pgproxy/pgproxy/internal/hostnames"
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/outcome"
@@ -51,6 +53,7 @@ type stack struct {
 	stopping chan struct{}          // closed when the components begin to stop
 	retired  chan struct{}          // closed when the stack is replaced or removed
 
+	names      *hostnames.Cache
 	watchdog   *watchdog.Watchdog
 	monitor    *health.Monitor
 	reconciler *failover.Reconciler
@@ -72,6 +75,7 @@ type stack struct {
 		since    time.Time
 	}
 	noReaders          noReadersTracker
+	lagging            lasting[string]                            // standbys beyond balance.max_lag; written by watchLag
 	certificate        certfile.Expiry                            // expiry of the backend_tls certificate
 	patroniCertificate certfile.Expiry                            // expiry of the failover.patroni certificate
 	certificateFaults  atomic.Pointer[[]cluster.CertificateFault] // written by watchCertificates
@@ -117,6 +121,7 @@ func newStack(m *member, cfg *activeConfig, deps stackDeps) (s *stack, err error
 		registry: prometheus.NewRegistry(), statusRegistry: prometheus.NewRegistry(),
 	}
 	s.running.Store(cfg)
+	s.names = hostnames.Open(filepath.Join(cfg.DataDir, namesFile), s.log)
 	if s.watchdog, err = s.newWatchdog(deps.identity); err != nil {
 		return nil, err
 	}
@@ -149,6 +154,8 @@ func (s *stack) start(start func(name string, run func(context.Context) error)) 
 	start("on_event", s.hooks.Run)
 	start("certificates", s.watchCertificates)
 	start("crashes", s.reportCrashes)
+	start("names", s.watchNames)
+	start("lag", s.watchLag)
 	start("report", s.nudgeOnProbeChange)
 	if s.patroni != nil {
 		start("patroni", s.patroni.Run)
@@ -214,7 +221,7 @@ func (s *stack) newWatchdog(id *identity.Identity) (*watchdog.Watchdog, error) {
 		Name: s.cfg.Name, DataDir: s.cfg.DataDir, Identity: id, Witness: s.cfg.Witness(), StartWait: s.cfg.Failover.StartWait,
 		Report: s.report, Probe: s.probe, Cancel: s.member.cancel, Operate: s.operate, Offer: s.member.offer, CheckFounder: s.founderCheck(),
 		DiskWait: func() time.Duration { return s.running.Load().Failover.DiskWait },
-		ProbeAll: probeAll, Logger: s.log, Registerer: s.registry,
+		ProbeAll: probeAll, Names: s.names, Logger: s.log, Registerer: s.registry,
 	})
 }
 
@@ -239,6 +246,7 @@ func (s *stack) newUpstream(deps stackDeps) (*proxy.Upstream, error) {
 		RequestProbe:        s.monitor.RequestProbe,
 		GoesOn:              s.serverStillRunning,
 		Sampler:             s.monitor.Sampler(),
+		Names:               s.names,
 		HealthStats:         s.healthStats,
 		Version:             version.Text(s.member.version),
 		MonitorPassword:     password,
