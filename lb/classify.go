@@ -164,6 +164,9 @@ func (c *Classifier) verdictAssuming(cat *Catalog, fingerprint []byte, sameSetti
 		proven.add(&p.proof)
 		proven.complete = proven.complete && p.complete
 		v.Effects |= p.effects
+		if p.effects&(EffectBegin|EffectEnd) != 0 {
+			v.OpensTx = p.effects&(EffectBegin|EffectChain) != 0
+		}
 		v.SetsPath = v.SetsPath || p.setsPath
 		v.SetsTxTimeout = v.SetsTxTimeout || p.setsTxTimeout
 		v.Custom = append(v.Custom, p.custom...)

@@ -91,6 +91,8 @@ type Verdict struct {
 	Savepoint Savepoint
 	// Rollback is true if the only statement has EffectEnd and rolls the transaction back.
 	Rollback bool
+	// OpensTx is true if the last statement that begins or ends a transaction is BEGIN, or has AND CHAIN.
+	OpensTx bool
 	// ValidControl is true if the only statement is a COMMIT or ROLLBACK without a chain, or a savepoint command, that
 	// every server parses without an error or a notice.
 	ValidControl bool
@@ -138,6 +140,8 @@ type Verdict struct {
 	// DISCARD ALL removes. AskedSettings names the settings to ask for. Changes that cannot be found by
 	// asking are reported as EffectMayChangeState instead.
 	Asks bool
+	// LeavesState is the value that the catalog gives Asks. It stays false if the caller sets Asks on a copy.
+	LeavesState bool
 	// OnlySettings is true if the server must be asked for the session's state after the query (Asks), but
 	// only for the values of settings.
 	OnlySettings bool

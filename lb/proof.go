@@ -123,6 +123,7 @@ func (v *Verdict) conclude(p *proof) {
 	const state = EffectMayChangeState | EffectSurvivesReset
 	f := p.facts
 	v.Asks = f&factAsks != 0
+	v.LeavesState = v.Asks
 	if v.Asks {
 		v.AskedSettings = sorted(p.settings)
 	}

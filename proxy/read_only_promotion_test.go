@@ -74,6 +74,11 @@ func TestPromotedReaderKeepsState(t *testing.T) {
 				"unknown state": r.readerAfter("SELECT setseed(0.5)", "DO $$ BEGIN PERFORM pg_advisory_lock(2); END $$"),
 				"transaction":   r.readerAfter("BEGIN ISOLATION LEVEL REPEATABLE READ"),
 			}
+			var writers []*pgx.Conn // A refusal ends the session if the statement would have changed it.
+			for i := range 4 {
+				writers = append(writers, r.readerAfter("SET default_transaction_read_only = off", "SELECT pg_advisory_lock_shared(3)"))
+				sessions[fmt.Sprint("writer ", i)] = writers[i]
+			}
 			pids := make(map[string]string)
 			for name, conn := range sessions {
 				pids[name] = value(t, conn, "pg_backend_pid()")
@@ -102,8 +107,11 @@ func TestPromotedReaderKeepsState(t *testing.T) {
 			}
 
 			for _, sql := range writesRefused {
-				_, _ = sessions["lock"].Exec(ctx, sql)
-				if _, err := sessions["lock"].Exec(ctx, "ROLLBACK"); err != nil {
+				if _, err := writers[0].Exec(ctx, sql); writers[0].IsClosed() && len(writers) > 1 {
+					wantCode(t, err, "25006")
+					writers = writers[1:]
+				}
+				if _, err := writers[0].Exec(ctx, "ROLLBACK"); err != nil {
 					t.Fatalf("after %s: %v", sql, err)
 				}
 			}

@@ -123,12 +123,15 @@ func TestReadOnlySession(t *testing.T) {
 			}
 			writer := r.reader()
 			for _, sql := range writesRefused {
-				_, _ = writer.Exec(ctx, sql)
+				if _, err := writer.Exec(ctx, sql); writer.IsClosed() { // The statement would have changed the session.
+					wantCode(t, err, "25006")
+					writer = r.reader()
+				}
 				if _, err := writer.Exec(ctx, "ROLLBACK"); err != nil {
 					t.Fatalf("behind %s: %v", sql, err)
 				}
 			}
-			for _, sql := range []string{"BEGIN READ WRITE", "INSERT INTO t VALUES (1)"} {
+			for _, sql := range []string{"INSERT INTO t VALUES (1)", "BEGIN READ WRITE; SELECT 1"} {
 				_, err = writer.Exec(ctx, sql)
 				wantCode(t, err, "25006")
 			}
@@ -220,6 +223,10 @@ func TestReadOnlyInSteps(t *testing.T) {
 		conn := r.reader()
 		for _, sql := range append(steps, "ROLLBACK") {
 			_, err := conn.Exec(t.Context(), sql)
+			if conn.IsClosed() { // The refusal has kept the setting from changing.
+				wantCode(t, err, "25006")
+				break
+			}
 			if sql == "ROLLBACK" && err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
@@ -242,6 +249,8 @@ func TestReaderPromoted(t *testing.T) {
 			_, _ = conn.Exec(ctx, sql)
 		}
 	}
+	escaping := r.reader()
+	run(escaping, "SET default_transaction_read_only = off")
 	run(open, "BEGIN")
 	run(reading, "BEGIN")
 	run(unlocked, "BEGIN", "SELECT set_config('transaction_read_only', NULL, true)")
@@ -252,7 +261,7 @@ func TestReaderPromoted(t *testing.T) {
 	}
 	run(idle, "INSERT INTO t VALUES (1)", "BEGIN READ WRITE", "INSERT INTO t VALUES (2)", "COMMIT")
 	r.change(func(s *cluster.State) { s.Operation.Candidate = "h2" })
-	run(idle, "DO $$ BEGIN PERFORM set_config('default_transaction_read_only', 'off', false); COMMIT; INSERT INTO t VALUES (3); END $$")
+	run(escaping, "DO $$ BEGIN PERFORM set_config('default_transaction_read_only', 'off', false); COMMIT; INSERT INTO t VALUES (3); END $$")
 	r.adopt("h2", 2)
 	run(open, "SET TRANSACTION READ WRITE", "INSERT INTO t VALUES (4)", "COMMIT")
 	run(idle, "INSERT INTO t VALUES (5)")

@@ -254,6 +254,7 @@ func (s *clientSession) cancelOverdue(ctx context.Context, seen activity) (did b
 		return false, nil
 	}
 	s.mu.cancelling = true
+	s.mu.core.NoteOverdue()
 	s.mu.Unlock()
 	err = s.cluster.Cancels.Cancel(ctx, s)
 	s.mu.Lock()

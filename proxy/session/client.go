@@ -106,7 +106,7 @@ func (c *Core) classifyNext(b []byte) bool {
 	// And answer a Sync that directly follows a Flush for a standby, because the standby already received a
 	// Sync in place of that Flush.
 	if c.input.skipsToSync || typ == pgwire.Sync && c.input.batch.flushed && !c.input.batch.open && c.exchange.busy() == None {
-		c.exchange.skipMessage(typ, n, have)
+		c.exchange.skipMessage(typ, b[at:at+have], n)
 		return true
 	}
 	if c.exchange.inLostTx() {
@@ -128,6 +128,9 @@ func (c *Core) classifyNext(b []byte) bool {
 	}
 	m := c.classify(typ, b[at:at+have])
 	m.off, m.n, m.received = at, n, have
+	if c.exchange.inFailure() && c.exchange.commitsMissedChange(&m) {
+		return true
+	}
 	if c.listensShared() {
 		c.input.batch.queriesChannels = c.input.batch.queriesChannels || queriesChannels(m.sqlText(b))
 	}
@@ -187,16 +190,5 @@ func (c *Core) queueCopy(typ byte, at, n, have int) {
 	c.input.batch.open = open // COPY messages do not open a batch
 	if c.input.batch.slot == None {
 		c.input.batch.kind, c.input.batch.state = batchWrites, max(c.input.batch.state, batchRoutable)
-	}
-}
-
-// skipMessage discards a message that follows an error, as PostgreSQL does until the next Sync. It answers
-// the Sync with ReadyForQuery.
-func (x *exchange) skipMessage(typ byte, n, have int) {
-	x.input.queuedLen += have
-	x.input.body.left, x.input.body.to = n-have, None
-	if typ == pgwire.Sync {
-		x.input.skipsToSync, x.input.batch.flushed = false, false
-		x.sendReady()
 	}
 }

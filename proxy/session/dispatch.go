@@ -137,6 +137,12 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	case c.input.batch.failure != nil:
 		c.exchange.failBatch(c.input.batch.failure)
 		return sendNothing
+	case c.exchange.refusesWrites() && c.exchange.beginsReadWrite():
+		if s.clientPending > 0 {
+			return sendLater
+		}
+		c.exchange.failBatch(refusedReadWrite.error())
+		return sendNothing
 	case c.input.vacates && slot == Primary && c.input.awaitsVacancy(c.env, base):
 		return sendLater
 	}
@@ -228,7 +234,7 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 				c.input.body.to = None
 			}
 		}
-		c.input.batch.leavesState = c.input.batch.leavesState || m.mayLeaveState()
+		c.input.batch.leavesState = c.input.batch.leavesState || m.refused != notRefused || m.mayLeaveState()
 		ends = ends || m.endsBatch() && s.input != inputSkipped // after an error, only Sync ends the batch
 	}
 	s.reportWritesInFlight(c.env)

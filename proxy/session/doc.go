@@ -41,6 +41,9 @@
 //   - The server has refused a signal to another session (signal.go).
 //   - Notifications were lost, or too many of them are waiting for a transaction to end (listen.go).
 //
+// No statement runs without the transaction or the session state that such an error has kept from existing
+// (missed_context.go).
+//
 // # Structure
 //
 // If the batches in flight may change the session's state, a pipelined batch waits until they are complete

@@ -105,16 +105,20 @@ func (c *Core) FailQueued(raw []byte) {
 	if c.Queued() {
 		c.input.vacates = false
 		c.router.waitForSample(false)
-		c.exchange.failDeferredTx()
+		c.exchange.abandonStandbyTx(raw)
 		c.exchange.failBatch(raw)
 	}
 }
 
-// failDeferredTx gives up a transaction whose BEGIN the core holds back, because its queued batch is about to fail. No
-// server knows of that error, so the client's later statements would otherwise run.
-func (x *exchange) failDeferredTx() {
-	if !x.txOnStandby.deferred {
+// abandonStandbyTx gives up a transaction that has not needed the primary, because its queued batch is about to fail with
+// the ErrorResponse raw. No server knows of that error, so the client's later statements would otherwise run.
+func (x *exchange) abandonStandbyTx(raw []byte) {
+	if !x.txOnStandby.open {
 		return
+	}
+	x.failTx(raw, true)
+	if x.server[Standby].attached() && !x.replay.pending {
+		x.leaveStandby()
 	}
 	if x.forgetTransaction(Standby); !onlyEndsTx(slices.Clone(x.input.queued)) {
 		x.writableCold().lostTx.set(txFailed, nil)

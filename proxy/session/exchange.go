@@ -11,6 +11,7 @@ type exchange struct {
 	statements *statements
 	sequences  *sequences
 	input      *input
+	phase      *phase
 
 	server [numSlots]*server // noServer if the slot is empty
 	out    [numSlots]Output  // output for each server; index None is the client
@@ -36,6 +37,7 @@ type exchange struct {
 type coldState struct {
 	unopened unopenedTx
 	lostTx   lostTx
+	missed   missedContext
 	retimed  retimedTx
 	long     *longStatement // long statement being streamed to the server, or nil
 	// suspect is the prepared statement in whose place the client's simple query is running, or nil (constants.go).
@@ -169,6 +171,7 @@ func (x *exchange) status() byte {
 func (x *exchange) sendReady() {
 	x.cold.unopened.abortRead()
 	x.judgeSuspect(true)
+	x.endFailedBatch()
 	x.toClient(None, pgwire.AppendReadyForQuery(make([]byte, 0, 8), x.status()))
 }
 

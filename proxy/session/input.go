@@ -110,6 +110,17 @@ func (in *input) clearQueue() {
 	in.queued, in.queuedLen = in.queued[:0], 0
 }
 
+// discardQueued discards the queued messages and their batch, and makes Core.Client skip their bytes.
+func (in *input) discardQueued() {
+	for i := range in.queued {
+		in.body.left += in.queued[i].n - in.queued[i].received
+	}
+	in.body.left += in.queuedLen
+	in.body.to = None
+	in.clearQueue()
+	in.batch = batch{}
+}
+
 func (in *input) queue(m message) {
 	in.queued = append(in.queued, m)
 	in.queuedLen += m.received

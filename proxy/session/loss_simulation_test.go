@@ -13,7 +13,7 @@ import (
 // TestSimulatedLosses closes a session's server connections at random moments, including in the middle of
 // batches, and compares the client's responses with the committed data. No acknowledged write may be lost, no
 // rejected write may be committed, and no write may run twice. The session must end if and only if it loses
-// an advisory lock.
+// an advisory lock, or a failure keeps it from changing.
 func TestSimulatedLosses(t *testing.T) {
 	for seed := range uint64(2000) {
 		if !t.Run("", func(t *testing.T) { simulateLosses(t, seed) }) {
@@ -60,13 +60,14 @@ func simulateLosses(t *testing.T, seed uint64) {
 	answers := answersOf(s.client)
 	locks := slices.ContainsFunc(batches, func(b lossBatch) bool { return slices.Contains(b.statements, modelLock) })
 	// the session may end even if the lock was not acquired yet
-	if s.core.Closed() != s.lockLost && (s.lockLost || !locks) {
+	mayEnd := locks || s.losses > 0 && setsInLastTx(batches, answers)
+	if s.core.Closed() != s.lockLost && (s.lockLost || !mayEnd) {
 		v.wrong = fmt.Sprintf("a lock is lost: %t, the session has ended: %t", s.lockLost, s.core.Closed())
 	}
 	for i := 0; i < len(batches) && v.wrong == ""; i++ {
 		switch {
 		case s.core.Closed() && i >= len(answers):
-			v.gone(batches[i], len(answers) > 0 && slices.Contains(answers[len(answers)-1].errors, "08007"))
+			v.gone(batches[i], len(answers) > 0 && slices.Contains(answers[len(answers)-1].errors, "08007") || endsUnknown(s.client))
 		case i >= len(answers):
 			v.wrong = "no answer"
 		default:
@@ -83,6 +84,23 @@ func simulateLosses(t *testing.T, seed uint64) {
 		t.Fatalf("seed %d: %s\n\nevents:\n%s\n\nthe client got:\n%s\n\ncommitted: %v", seed, v.wrong,
 			strings.Join(s.trace, "\n"), strings.Join(decode(s.client, true), "\n"), s.data.ids)
 	}
+}
+
+// setsInLastTx reports whether the transaction in which the session has ended has a SET.
+func setsInLastTx(batches []lossBatch, answers []lossAnswer) bool {
+	from := len(answers)
+	for from > 0 && (answers[from-1].status != pgwire.TxIdle || slices.Contains(answers[from-1].errors, "08007")) {
+		from--
+	}
+	return slices.ContainsFunc(batches[from:min(len(answers)+1, len(batches))], func(b lossBatch) bool {
+		return strings.Contains(strings.Join(b.statements, " "), "SET")
+	})
+}
+
+// endsUnknown reports whether 08007 directly precedes the error that has ended the session.
+func endsUnknown(toClient []byte) bool {
+	lines := decode(toClient, true)
+	return len(lines) > 1 && strings.HasPrefix(lines[len(lines)-2], "E 08007")
 }
 
 // randomBatches returns batches in which each INSERT has a unique value. If standbys is true, no statement

@@ -78,7 +78,9 @@ func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
 	from := firstUncertain(all, txStateOf(gone.tx))
 	// State created by the open transaction does not count as lost if that transaction cannot have committed
 	// (rule 1).
-	lost := x.settings.dropLostPins(from == len(all) && gone.txState != txOutside)
+	undone := from == len(all) && gone.txState != txOutside
+	x.missUncommitted(undone && x.settings.pinnedByTx())
+	lost := x.settings.dropLostPins(undone)
 	// LISTEN channels do not count as lost if the core can listen on all of them again (rule 2).
 	if lost&pinListen != 0 && x.env.KeepsListening() && x.settings.knowsChannels() {
 		lost &^= pinListen

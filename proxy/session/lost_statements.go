@@ -26,7 +26,7 @@ import (
 // message can follow.
 //
 // These rules require that the session's state can be restored on another server. Otherwise the session ends
-// (lost_state.go).
+// (lost_state.go). It also ends if a failed batch would have changed that state (missed_context.go).
 
 // ServerClosed informs the core that the server connection in slot has been closed.
 func (c *Core) ServerClosed(slot Slot) { c.ServerLost(slot, LossPlain) }
@@ -147,6 +147,8 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	}
 	switch {
 	case !unfinished:
+	case !repeatable && !open && replay.hasOnlyBegin():
+		x.failReplay(l.error(pgerrcode.SerializationFailure))
 	case !repeatable: // the batches cannot run again, so report errors (rules 3 and 4)
 		if gone.conflict != nil {
 			l = *gone.conflict
@@ -266,7 +268,7 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 			continue
 		case i >= from: // the batch may have committed (rule 3 at the top of this file)
 			if !b.failed {
-				x.toClient(None, l.error(pgerrcode.TransactionResolutionUnknown))
+				x.failLostBatch(b, l.error(pgerrcode.TransactionResolutionUnknown), here)
 			}
 			if state = b.stateAfter(state); state != txOutside { // the rest of the transaction must not run on its own
 				state, reported = txFailed, true
@@ -275,7 +277,9 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 			state = b.stateAfter(state)
 		default: // the batch had no lasting effect (rule 4)
 			ends := b.outcome.statements == 1 && (b.outcome.last == commandCommit || b.outcome.last == commandRollback)
-			x.toClient(None, l.error(pgerrcode.SerializationFailure))
+			if x.failLostBatch(b, l.error(pgerrcode.SerializationFailure), here) {
+				return
+			}
 			if ends || here == txOutside && b.stateAfter(state) == txOutside {
 				state, reported = txOutside, false
 			} else {
@@ -283,6 +287,9 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 			}
 		}
 		l.crashed = false // the later batches had not started
+		if x.missesTx() {
+			state, reported = txFailed, true
+		}
 		x.cold.lostTx.set(state, nil)
 		for _, e := range b.responses {
 			x.statements.cancel(e.changeSeq)
@@ -292,15 +299,31 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 		} else {
 			x.sendReady()
 		}
+		if x.endIfChanged() {
+			return
+		}
 	}
 	if x.cold.lostTx.set(state, nil); state != txOutside && !reported {
-		x.cold.lostTx.set(state, l.error(pgerrcode.SerializationFailure))
+		x.failIdleTx(l.error(pgerrcode.SerializationFailure))
 	}
 	// Empty the queue, so that Client classifies its messages again. They were classified for a transaction
 	// or connection that no longer exists.
 	if state != txOutside || x.input.batch.slot == slot || !x.input.batch.begun() {
 		x.input.requeue(x.statements)
 	}
+}
+
+// failLostBatch sends the client the ErrorResponse raw for b, which has failed in the given state. It reports whether the
+// session has ended.
+func (x *exchange) failLostBatch(b *lostBatch, raw []byte, state txState) (ended bool) {
+	x.beginFailure(raw, state != txOutside)
+	for i := range b.responses {
+		x.missResponse(&b.responses[i])
+	}
+	if b.open {
+		x.missQueued()
+	}
+	return x.sendFailure(raw)
 }
 
 // forgetTransaction discards the core's state for a transaction that was lost or abandoned.
@@ -313,6 +336,7 @@ func (x *exchange) forgetTransaction(slot Slot) {
 	x.endRetimed()
 	x.statements.forgetPortals()
 	x.statements.bindPortal(nil, nil)
+	x.missUncommitted(x.settings.hasUncommitted())
 	x.rollbackSettings()
 }
 

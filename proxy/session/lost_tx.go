@@ -114,11 +114,18 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	case typ == pgwire.Bind:
 		answer = pgwire.AppendEmpty(nil, pgwire.BindComplete)
 	case typ == pgwire.Describe:
-		answer = describeTxCommand(m.stmt)
+		answer = describeTxCommand(nil, m.stmt)
 	default:
 		if answer, ok = l.end(v); ok && typ == pgwire.Execute {
 			l.state = lostTxEnded
 		}
+	}
+	if !ok {
+		x.beginFailure(answer, true)
+		x.missBytes(&m, b)
+	}
+	if x.commitsMissedChange(&m) || x.endIfChanged() {
+		return true
 	}
 	x.toClient(None, answer)
 	switch {
@@ -161,9 +168,9 @@ func (n *statements) startsWithTxEnd(b []byte) bool {
 	return v.Statements == 1 && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd
 }
 
-// describeTxCommand returns the response to a Describe of a statement or portal that has no parameters and
+// describeTxCommand appends the response to a Describe of a statement or portal that has no parameters and
 // returns no rows.
-func describeTxCommand(statement bool) (out []byte) {
+func describeTxCommand(out []byte, statement bool) []byte {
 	if statement {
 		out = pgwire.AppendMessage(out, pgwire.ParameterDescription, []byte{0, 0})
 	}

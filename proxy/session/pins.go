@@ -295,7 +295,9 @@ func (own *settings) recheckUnclassified(primary *server) {
 // called after the session's pins were cleared or replaced.
 func (own *settings) predictPinsInFlight(s *server) {
 	for i := s.head; i < len(s.responses); i++ {
-		own.predictTextPins(s, s.responses[i].verdict, s.responses[i].st, s.responses[i].sqlText())
+		if e := &s.responses[i]; e.refused == notRefused {
+			own.predictTextPins(s, e.verdict, e.st, e.sqlText())
+		}
 	}
 }
 
@@ -312,6 +314,9 @@ func (own *settings) notePinsBeforeTx(command txCommand, v *lb.Verdict) {
 		own.pinsBeforeTx = pinBound // assume every pin, because the query may create any state before its BEGIN
 	}
 }
+
+// pinnedByTx reports whether the open transaction may have created state that a rollback removes.
+func (own *settings) pinnedByTx() bool { return own.pinned(pinBound &^ pinLock &^ own.pinsBeforeTx) }
 
 // dropLostPins clears the pins for state that lived in the lost primary connection, and returns the pins
 // whose state the client has lost. undone means that the open transaction was rolled back. State created by

@@ -29,7 +29,7 @@ import (
 //
 // In place of a refused message, the server receives a message that fails. As with any error, the server then
 // aborts the transaction, skips the rest of the batch and keeps the responses in order. The client receives
-// SQLSTATE 25006 instead of the server's error.
+// SQLSTATE 25006 instead of the server's error, and the rules of missed_context.go apply.
 
 // ReadOnlyCheck indicates whether the primary may run a query for a read-only session.
 type ReadOnlyCheck uint8
@@ -113,6 +113,12 @@ func (x *exchange) defaultToReadOnly(s *server) {
 	}
 	s.injectQuery(sql, purposeNone)
 	s.defaultsReadOnly = true
+}
+
+// beginsReadWrite reports whether the queued batch has only a BEGIN that rule 2 refuses, outside a transaction.
+func (x *exchange) beginsReadWrite() bool {
+	v := loneBegin(x.input.queued)
+	return v != nil && v.ReadWrite && !x.openOnPrimary()
 }
 
 // checkReadOnly decides whether to refuse the next message of a read-only session because it could lead to a
@@ -246,7 +252,7 @@ const failingSQL = "SELECT 'pgproxy has refused a statement of a read-only sessi
 // sendRefused sends the server a message that fails, in place of the refused message m.
 func (x *exchange) sendRefused(m *message, inject bool) {
 	s := x.server[Primary]
-	e := pendingResponse{kind: pgwire.Parse, hidden: inject, refused: m.refused}
+	e := pendingResponse{kind: pgwire.Parse, hidden: inject, refused: m.refused, verdict: m.statementVerdict(), setter: m.setter}
 	if !inject {
 		e.changeSeq = m.changeSeq
 	}

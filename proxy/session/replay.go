@@ -414,53 +414,6 @@ func (x *exchange) recordOnPrimary(m *message, b []byte) {
 	}
 }
 
-// failReplay answers the batches in the replay buffer with the ErrorResponse raw, because they cannot run on
-// the primary. If they belong to a transaction that was already open, the transaction is lost and the queued
-// messages fail too.
-func (x *exchange) failReplay(raw []byte) {
-	replay := &x.replay
-	messages, done := replay.messages, replay.done
-	// The buffer decides this, because the transaction may already have been sent to a primary that was then lost.
-	begun := slices.ContainsFunc(replay.answered(), func(m message) bool { return m.beginsStandbyTx() })
-	ends := onlyEndsTx(slices.Concat(messages[done:], x.input.queued)) // even a failed COMMIT ends its transaction
-	*replay = replayBuffer{}
-	x.txOnStandby = standbyTransaction{}
-	if begun && !ends {
-		x.writableCold().lostTx.set(txFailed, nil)
-	}
-	failed := false
-	for i := done; i < len(messages); i++ {
-		m := &messages[i]
-		x.statements.cancel(m.changeSeq)
-		if !failed {
-			x.toClient(None, raw)
-			failed = true
-		}
-		if m.endsBatch() && !m.replacesFlush {
-			x.sendReady()
-			failed = false
-		}
-	}
-	switch {
-	case failed: // the client has yet to send the end of the batch
-		x.skipQueued()
-	case begun && len(x.input.queued) > 0:
-		x.failBatch(raw)
-	case begun && done == len(messages): // the client is idle, so its next statement receives the error
-		x.cold.lostTx.set(txFailed, raw)
-	}
-}
-
-// onlyEndsTx reports whether the only statement that the messages run is a COMMIT or ROLLBACK without AND CHAIN.
-func onlyEndsTx(messages []message) bool {
-	messages = slices.DeleteFunc(messages, func(m message) bool { return m.typ != pgwire.Query && m.typ != pgwire.Execute })
-	if len(messages) != 1 {
-		return false
-	}
-	v := messages[0].verdict
-	return v != nil && v.Statements == 1 && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd
-}
-
 // beginInFlight reports whether the BEGIN of a transaction on the standby is still unanswered.
 func (l *replayBuffer) beginInFlight() bool {
 	return slices.ContainsFunc(l.messages[l.done:], func(m message) bool { return m.beginsStandbyTx() })

@@ -233,6 +233,11 @@ func (c *Core) handleReady(slot Slot, body []byte) bool {
 		c.input.skipsToSync = done.failed
 		return false
 	}
+	if c.exchange.endFailedBatch() {
+		c.input.requeue(&c.statements)
+		c.exchange.sendReady()
+		return false
+	}
 	forward := !c.deferReady(slot)
 	if forward && c.exchange.hasUnopenedTx() { // the server does not know the transaction
 		c.exchange.sendReady()
@@ -277,6 +282,9 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 		case errorForwarded:
 		case errorHidden:
 			return false
+		case errorFatal:
+			c.closeConn(slot, "")
+			return false
 		case errorRetried:
 			c.replayOnPrimary()
 			return false
@@ -308,6 +316,11 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	}
 	if e.purpose == purposeLastValue {
 		c.sequences.handleLastvalError(c.env, s, code)
+	}
+	if cause := c.exchange.ownCause(s, e, code, body); cause != nil && c.exchange.failOnServer(slot, cause) {
+		c.env.Failed(slot, true)
+		c.closeConn(slot, "")
+		return false
 	}
 	failed := *e
 	if e.purpose == purposeIsolation {

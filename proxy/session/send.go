@@ -40,6 +40,8 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	if s.input == inputSkipped {
 		if m.typ != pgwire.Sync {
 			x.statements.cancel(m.changeSeq)
+			x.missBytes(m, b)
+			x.endIfChanged()
 			s.putMessage(m.replacement, 0, b, at)
 			return
 		}
@@ -73,7 +75,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 			cut = len(b)
 		}
 	case pgwire.Bind:
-		e.st = m.st
+		e.st, e.name = m.st, m.name
 		p := x.preparer(slot)
 		// pgproxy implements its SHOW commands as a SELECT that contains the result rows. Regenerate that
 		// query, unless it was just parsed, so that the rows are current.
@@ -202,34 +204,3 @@ func spellsOutDDL(v *lb.Verdict, sql []byte) bool {
 }
 
 var ddlCommand = regexp.MustCompile(`(?i)\b(?:create|alter|drop|grant|revoke|comment)\s`)
-
-// failBatch answers the queued batch with the ErrorResponse raw instead of sending it to a server.
-func (x *exchange) failBatch(raw []byte) {
-	x.toClient(None, raw)
-	single := len(x.input.queued) > 0 && x.input.queued[0].typ != pgwire.Sync && x.input.queued[0].endsBatch()
-	x.skipQueued()
-	if single {
-		x.input.skipsToSync = false
-		x.sendReady()
-	}
-}
-
-// skipQueued discards the queued messages after an error. As in PostgreSQL, the client's further messages are
-// discarded up to the next Sync.
-func (x *exchange) skipQueued() {
-	x.input.skipsToSync = true
-	for i := range x.input.queued {
-		m := &x.input.queued[i]
-		x.statements.cancel(m.changeSeq)
-		if m.typ == pgwire.Sync {
-			x.input.skipsToSync = false
-			x.sendReady()
-		}
-		x.input.body.left += m.n - m.received
-	}
-	// The queued messages have not been consumed from the input yet, so make Core.Client skip their bytes.
-	x.input.body.left += x.input.queuedLen
-	x.input.body.to = None
-	x.input.clearQueue()
-	x.input.batch = batch{}
-}

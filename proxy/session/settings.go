@@ -302,6 +302,9 @@ func (own *settings) findSavepoint(v *lb.Verdict, what lb.Savepoint) int {
 	return -1
 }
 
+// hasUncommitted reports whether the open transaction has changed a setting or a channel.
+func (own *settings) hasUncommitted() bool { return len(own.uncommitted) > 0 }
+
 // rollback discards the uncommitted changes and savepoints of the open transaction.
 func (own *settings) rollback() {
 	clear(own.uncommitted)

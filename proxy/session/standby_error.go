@@ -21,6 +21,7 @@ const (
 	errorForwarded errorAction = iota // handle the error like one from the primary
 	errorHidden                       // the error is irrelevant to the client, or the core has sent another one
 	errorRetried                      // replay the standby's batches on the primary
+	errorFatal                        // the core has ended the session
 )
 
 // standbyError decides how to handle an error from the standby.
@@ -94,7 +95,11 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 			x.env.NotePrimaryOnly(x.txOnStandby.first)
 		}
 	}
-	x.toClient(Standby, standbyFailure(code, body).error(pgerrcode.SerializationFailure))
+	raw := standbyFailure(code, body).error(pgerrcode.SerializationFailure)
+	if x.failOnServer(Standby, raw) {
+		return errorFatal
+	}
+	x.toClient(Standby, raw)
 	x.env.Failed(Standby, false)
 	x.skipAfterProxyError()
 	return errorHidden

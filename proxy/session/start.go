@@ -44,7 +44,7 @@ func New(env Env) *Core {
 	c := &Core{env: env, rare: noRareState}
 	c.settings = settings{env: env, rareSettings: noRareSettings}
 	c.statements = statements{env: env, settings: &c.settings}
-	c.exchange = exchange{env: env, settings: &c.settings, statements: &c.statements, sequences: &c.sequences, input: &c.input, cold: noColdState, server: [numSlots]*server{noServer, noServer, noServer}}
+	c.exchange = exchange{env: env, settings: &c.settings, statements: &c.statements, sequences: &c.sequences, input: &c.input, phase: &c.phase, cold: noColdState, server: [numSlots]*server{noServer, noServer, noServer}}
 	c.router = router{env: env, settings: &c.settings, input: &c.input, exchange: &c.exchange}
 	return c
 }

@@ -69,7 +69,7 @@ func endsAfter(queued []message, n int) bool {
 	return queued[n-1].typ == pgwire.Query || len(queued) == n+1 && queued[n].typ == pgwire.Sync && queued[n].n == pgwire.HeaderLen
 }
 
-// answerControl sends the client PostgreSQL's responses to the messages that controlLen has counted.
+// answerControl sends the client PostgreSQL's responses to the messages that controlLen or loneBegin has accepted.
 func (x *exchange) answerControl(messages []message, tag string) {
 	answer := make([]byte, 0, 64)
 	for i := range messages {
@@ -79,8 +79,10 @@ func (x *exchange) answerControl(messages []message, tag string) {
 		case pgwire.Bind:
 			answer = pgwire.AppendEmpty(answer, pgwire.BindComplete)
 		case pgwire.Describe:
-			answer = pgwire.AppendEmpty(answer, pgwire.NoData)
-		default:
+			answer = describeTxCommand(answer, messages[i].stmt)
+		case pgwire.Close:
+			answer = pgwire.AppendEmpty(answer, pgwire.CloseComplete)
+		case pgwire.Query, pgwire.Execute:
 			answer = pgwire.AppendCommandComplete(answer, tag)
 		}
 	}

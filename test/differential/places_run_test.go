@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -359,7 +360,8 @@ func (r *row) run(ctx context.Context, m mode, on sessions) []answer {
 				answers[i] = answerOf(nil, err)
 			}
 			delete(clients, step.client)
-			clear(starved)
+			// The refusal of a statement that changes the session has ended that session.
+			maps.DeleteFunc(starved, func(name string, _ bool) bool { return clients[name] == nil || !clients[name].IsClosed() })
 		case sql == "":
 		case step.action == use && r.place.prepared:
 			answers[i] = execute(ctx, conn, "use", sql, !used[step.client])

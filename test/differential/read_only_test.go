@@ -149,7 +149,7 @@ func queries(texts ...string) (b batch) {
 }
 
 // converse sends all messages at once on a new session. It returns the responses, as one line for each
-// expected ReadyForQuery.
+// expected ReadyForQuery, up to the end of the session.
 func converse(t *testing.T, dsn string, b batch) []string {
 	t.Helper()
 	conn, err := connect(t.Context(), dsn)
@@ -169,11 +169,14 @@ func converse(t *testing.T, dsn string, b batch) []string {
 		if lines[i], err = readAnswers(conn); err != nil {
 			t.Fatalf("%s: after %q: %v", show(b), lines[:i+1], err)
 		}
+		if strings.HasSuffix(lines[i], "ended") {
+			return lines[:i+1]
+		}
 	}
 	return lines
 }
 
-// readAnswers reads up to ReadyForQuery and summarizes the responses in one line.
+// readAnswers reads up to ReadyForQuery or a FATAL error, and summarizes the responses in one line.
 func readAnswers(conn *pgconn.PgConn) (line string, err error) {
 	for {
 		m, err := conn.Frontend().Receive()
@@ -184,7 +187,9 @@ func readAnswers(conn *pgconn.PgConn) (line string, err error) {
 		case *pgproto3.ReadyForQuery:
 			return line + "ready " + string(m.TxStatus), nil
 		case *pgproto3.ErrorResponse:
-			line += "error " + m.Code + ", "
+			if line += "error " + m.Code + ", "; m.Severity == "FATAL" {
+				return line + "ended", nil
+			}
 		case *pgproto3.CommandComplete:
 			line += string(m.CommandTag) + ", "
 		case *pgproto3.DataRow:
@@ -244,26 +249,41 @@ func TestReadOnlyEscapes(t *testing.T) {
 			return
 		}
 		for _, sql := range escapes {
-			got := converse(t, s.port, slices.Concat(queries(sql), pipeline("SELECT 1", sql, insert), pipeline("SELECT 1/0", sql), queries("BEGIN", sql, insert, sql)))
-			want := []string{
-				"error 25006, ready I", `["1"], SELECT 1, error 25006, ready I`, "error 22012, ready I",
-				"BEGIN, ready T", "error 25006, ready E", "error 25P02, ready E", "error 25P02, ready E",
-			}
-			if !slices.Equal(got, want) {
-				t.Errorf("%s:\n got %q\nwant %q", sql, got, want)
-			}
+			s.checkEscape(t, sql, insert)
 		}
 	})
 }
+
+// checkEscape checks that sql is refused alone, in a pipeline and in a transaction.
+func (s *readOnlyStage) checkEscape(t *testing.T, sql, insert string) {
+	t.Helper()
+	alone, pipelined := "error 25006, ready I", "error 25006, ready I"
+	switch {
+	case sql == "BEGIN READ WRITE":
+		alone, pipelined = "BEGIN, ready T", "error 25006, ready E"
+	case changesSession.MatchString(sql):
+		alone, pipelined = "error 25006, ended", "error 25006, ended"
+	}
+	for want, b := range map[string]batch{
+		alone:                           queries(sql),
+		`["1"], SELECT 1, ` + pipelined: pipeline("SELECT 1", sql, insert),
+		"error 22012, ready I; BEGIN, ready T; error 25006, ready E; error 25P02, ready E; error 25P02, ready E": slices.Concat(
+			pipeline("SELECT 1/0", sql), queries("BEGIN", sql, insert, sql)),
+	} {
+		if got := strings.Join(converse(t, s.port, b), "; "); got != want {
+			t.Errorf("%s:\n got %q\nwant %q", show(b), got, want)
+		}
+	}
+}
+
+// changesSession matches the escapes that may change the session, so that their refusal ends it.
+var changesSession = regexp.MustCompile(`^SELECT ("?set_config|writable|runs|configure|query_to_xml)|pg_settings|WITH HOLD|U&|LISTEN`)
 
 // TestReadOnlyRandom sends random pipelines and random scripts to the read-only port and to a standby, and
 // compares the responses.
 func TestReadOnlyRandom(t *testing.T) {
 	pgtest.Long(t)
-	first := *seed
-	if first == 0 {
-		first = rand.Uint64N(1_000_000)
-	}
+	first := firstSeed()
 	eachReadOnlyStage(t, func(t *testing.T, s *readOnlyStage) {
 		n := first
 		defer func() { t.Logf("seeds from %d to %d", first, n) }()
@@ -304,9 +324,24 @@ func (s *readOnlyStage) comparePipelines(t *testing.T, g *generator) {
 		}
 		sent, reference = append(sent, &pgproto3.Sync{}), append(reference, &pgproto3.Sync{})
 	}
-	if got, want := converse(t, s.port, sent), converse(t, s.direct, reference); !slices.Equal(got, want) {
-		t.Errorf("%s:\n     pgproxy: %q\nthe standby: %q", show(sent), got, want)
+	got, want := converse(t, s.port, sent), converse(t, s.direct, reference)
+	for i := range got {
+		if got[i] == want[i] {
+			continue
+		}
+		if !protectsContext(got[i], want[i]) {
+			t.Errorf("%s:\n     pgproxy: %q\nthe standby: %q", show(sent), got, want)
+		}
+		return
 	}
+}
+
+// protectsContext reports whether the response got differs from the standby's only because a refusal has ended the
+// session or has left a failed transaction. The later responses then differ too.
+func protectsContext(got, standby string) bool {
+	before, refused := strings.CutSuffix(standby, "error 25006, ready I")
+	failsTx := got == before+"error 25006, ready E" || before == "" && got == "BEGIN, ready T"
+	return refused && failsTx || strings.HasSuffix(got, "error 25006, ended")
 }
 
 // unproven matches the statements of random scripts that a standby runs, but that pgproxy rejects when the

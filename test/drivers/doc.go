@@ -4,6 +4,7 @@
 // Each test program checks its own results. TestDirect runs the programs directly against PostgreSQL, so a
 // failure in TestThroughProxy alone is caused by pgproxy. TestTuned runs them in transaction mode with
 // pool.prepare, and TestPrepare checks which drivers gain from that, including lib/pq.
+// TestRefused checks that each driver continues after pgproxy has refused a statement.
 // TestCancelThroughAnotherMember needs root, because it creates network namespaces.
 //
 //	go test ./test/drivers -run TestDirect
