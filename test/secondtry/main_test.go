@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -15,16 +16,18 @@ const tried = "./testdata/tried"
 func TestSecondTry(t *testing.T) {
 	const again = "second try, alone: "
 	for _, c := range []struct {
-		run   string
-		flags string
-		ok    bool
-		want  []string // strings that the output must contain
-		not   string   // optional string that the output must not contain
+		run    string
+		flags  string
+		oneTry string // the value of late.OneTryVariable
+		ok     bool
+		want   []string // strings that the output must contain
+		not    string   // optional string that the output must not contain
 	}{
 		{run: "TestOnce|TestParent|TestSkipped", ok: true, want: []string{
 			"the log of the first try", "ok  \t", "skipped (a reason): tried.TestSkipped\n", again + "tried.TestOnce\n", again + "tried.TestParent/a_(b)_c/d\n",
 			"passed at the second try:\n  tried.TestOnce: not within 1s: all is up\n  tried.TestParent/a_(b)_c/d: not",
 		}},
+		{run: "TestOnce", oneTry: "1", want: []string{"--- FAIL: TestOnce", "not within 1s"}, not: again},
 		{run: "TestTwice", want: []string{again, "--- FAIL: TestTwice", "FAIL\t"}},
 		{run: "TestOnce|TestWrong", want: []string{"late: tried.TestOnce: ", "a row is lost"}, not: again},
 		{run: "TestLateAndWrong", want: []string{"a row is lost"}, not: again},
@@ -34,6 +37,7 @@ func TestSecondTry(t *testing.T) {
 		{run: "TestRace", flags: "-race", want: []string{"DATA RACE"}, not: again},
 	} {
 		t.Run(c.run, func(t *testing.T) {
+			t.Setenv(late.OneTryVariable, c.oneTry)
 			args := []string{"-vet=off", "-ldflags=-s -w", "-count=1", "-run", c.run, tried}
 			if c.flags == "-race" {
 				pgtest.Long(t) // This case recompiles everything with the race detector.

@@ -102,6 +102,7 @@ func TestTrue(t *testing.T) {
 		{"1", false, "late skip: " + missed},
 	} {
 		t.Setenv(late.Variable, tt.secondTry)
+		t.Setenv(late.OneTryVariable, "")
 		synctest.Test(t, func(t *testing.T) {
 			var e endedTest
 			ended := make(chan struct{})

@@ -18,6 +18,8 @@ import (
 const (
 	// Variable is the environment variable that is set for tests that will be retried after a timeout.
 	Variable = "PGPROXY_TEST_SECOND_TRY"
+	// OneTryVariable is the environment variable that forbids every second try, as the suites of a release do.
+	OneTryVariable = "PGPROXY_TEST_ONE_TRY"
 	// Attribute is the test attribute (testing.T.Attr) that requests a retry. Its value is the reason.
 	Attribute = "late"
 	// list is the name of the file that lists the tests that passed on the second try. It is in the directory
@@ -65,6 +67,9 @@ func Only(err error) bool {
 	return only(err)
 }
 
+// MayRepeat reports whether a test or a chaos round that has failed with err gets a second try.
+func MayRepeat(err error) bool { return Only(err) && os.Getenv(OneTryVariable) == "" }
+
 func only(err error) bool {
 	switch e := any(err).(type) { // not errors.As, because every branch must be checked
 	case *Error:
@@ -95,7 +100,7 @@ type Test interface {
 // skips it. The test still fails if it reported another error earlier, or reports one during cleanup.
 func Fatal(t Test, err error) {
 	t.Helper()
-	if os.Getenv(Variable) == "" || !Only(err) {
+	if os.Getenv(Variable) == "" || !MayRepeat(err) {
 		t.Fatal(err)
 	}
 	t.Attr(Attribute, firstLine(err))

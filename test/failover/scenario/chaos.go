@@ -150,11 +150,11 @@ func (c *Chaos) prepareReplication(ctx context.Context, cluster *rig.Cluster) er
 }
 
 // Round injects one or two faults and returns the rule violations in err. If the round fails only by
-// exceeding a time limit, Round repeats it with the same faults. It then returns the first attempt's error in
-// missed and the second attempt's in err.
+// exceeding a time limit, Round repeats it with the same faults, unless [late.MayRepeat] forbids that. It then
+// returns the first attempt's error in missed and the second attempt's in err.
 func (c *Chaos) Round(ctx context.Context, cluster *rig.Cluster, number int) (missed, err error) {
 	source := *c.source
-	if err = c.round(ctx, cluster, number); !late.Only(err) {
+	if err = c.round(ctx, cluster, number); !late.MayRepeat(err) {
 		return nil, err
 	}
 	c.Log("  again, for it was late: %v", err)
