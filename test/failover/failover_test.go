@@ -51,7 +51,8 @@ func TestMain(m *testing.M) {
 // These settings make the cluster tolerate a slow test machine. All hosts share one machine, so they all
 // stall together. A stall of a second must not change the leader or expire a lease, and an operator must have
 // time to restart a server. As in the defaults, a lease lasts five heartbeats: an election can begin after
-// three, and a quarter of the lease may already have passed.
+// three, and a quarter of the lease may already have passed. The short tests with these settings mostly wait, so
+// they run in parallel.
 const (
 	steadyWatchdog = "heartbeat: 1s\nleader_lease: 1s\nlease: 5s\n"
 	steadyFailover = "failover: {restart_wait: 1m, start_wait: 5m}\n"
@@ -112,6 +113,7 @@ func startWithin(ctx context.Context, t *testing.T, o rig.Options) (in *installa
 // TestRunningInstallation runs the tests of problems, reloads, a graceful stop and the status page on one
 // shared cluster.
 func TestRunningInstallation(t *testing.T) {
+	t.Parallel()
 	token, tokenFile := newToken(t)
 	in := start(t.Context(), t, rig.Options{PCPKeys: "token_file: " + tokenFile, Drain: "1m", Sections: "hold: {drain: 1m}\n", Settings: map[string]string{"archive_mode": "on", "archive_command": "true"}})
 	run := func(what string, test func(context.Context, *testing.T, *installation.Installation)) {
@@ -130,6 +132,7 @@ func TestRunningInstallation(t *testing.T) {
 }
 
 func TestThreeHosts(t *testing.T) {
+	t.Parallel()
 	runAll(t, rig.Options{Servers: 3}, func(s scenario.Scenario) bool { return !s.Rare })
 }
 

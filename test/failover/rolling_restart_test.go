@@ -139,6 +139,7 @@ func startRestartTest(t *testing.T, o rig.Options) restartTest {
 // TestRestartLowersLimit checks that a broken file stops nothing, and that a limit is lowered on all servers
 // without a client error.
 func TestRestartLowersLimit(tt *testing.T) {
+	tt.Parallel()
 	t := startRestartTest(tt, rig.Options{Servers: 2, Witness: true, Sections: synchronousFailover("on")})
 	defer t.clients(t.in.VIP, restartWrite, restartRead)()
 	undo := t.edit("shared_buffers = many", t.in.Host("h2"))

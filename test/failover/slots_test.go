@@ -150,6 +150,7 @@ func (t *slotsTest) promoteLosing(h *rig.Host, slot, flags string) {
 
 // TestLossOfSlot checks what every version of PostgreSQL gets for a slot that is not protected.
 func TestLossOfSlot(tt *testing.T) {
+	tt.Parallel()
 	t := startSlotsTest(tt, rig.Options{Servers: 2})
 	h1, h2 := t.in.Host("h1"), t.in.Host("h2")
 	const create = "SELECT pg_create_logical_replication_slot('orders', 'test_decoding')"

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
@@ -28,11 +29,15 @@ func synchronousFailover(mode string) string {
 // TestSynchronousFailovers checks that with failover.synchronous no failure of the primary loses an
 // acknowledged row.
 func TestSynchronousFailovers(t *testing.T) {
+	t.Parallel()
 	in := startWithin(t.Context(), t, rig.Options{Servers: 3, Watchdog: steadyWatchdog, Sections: synchronousFailover("on"), Data: memory})
 	t.Cleanup(func() { end(t, in) })
 	t.Run("problems", func(t *testing.T) { testSynchronousProblems(t.Context(), t, in.Hosts[0]) })
 	for i, s := range scenario.Synchronous() {
 		t.Run(s.Name, func(t *testing.T) {
+			if s.Name == "freeze-primary" {
+				pgtest.Long(t) // It waits for about a minute.
+			}
 			ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
 			defer cancel()
 			res, err := s.Execute(ctx, in.Cluster, i, t.Logf)
@@ -92,6 +97,7 @@ func testSynchronousProblems(ctx context.Context, t *testing.T, h1 *rig.Host) {
 // TestStrict checks that in strict mode writes wait if no standby responds, and that both the client and
 // status are given the reason. A commit whose wait is canceled must not be reported as successful.
 func TestStrict(t *testing.T) {
+	t.Parallel()
 	in := startWithin(t.Context(), t, rig.Options{Servers: 2, Witness: true, Watchdog: steadyWatchdog, Sections: synchronousFailover("strict"), Data: memory})
 	t.Cleanup(func() {
 		if t.Failed() || t.Skipped() {
@@ -161,6 +167,7 @@ func TestStrict(t *testing.T) {
 // primary has the latest commits. It then checks that turning failover.synchronous off returns control of
 // synchronous_standby_names to the operator.
 func TestEndOfTheGuarantee(t *testing.T) {
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*startTimeout)
 	defer cancel()
 	in := startWithin(ctx, t, rig.Options{Servers: 2, Witness: true, Watchdog: steadyWatchdog, Sections: synchronousFailover("on"), Data: memory})
