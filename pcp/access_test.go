@@ -40,7 +40,8 @@ func TestOtherUsersAreRefused(t *testing.T) {
 		cmd.Dir = "/"
 		cmd.Env = append(os.Environ(), dialEnv+"="+socket)
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
-		out, err := cmd.CombinedOutput()
+		cmd.Stderr = t.Output() // Under make cover, the process complains that it cannot save its counters.
+		out, err := cmd.Output()
 		if err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}

@@ -12,6 +12,9 @@ jobs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
       - id: list
         run: echo "parts=$(make -s parts | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
   part:
@@ -31,6 +34,6 @@ jobs:
         with:
           fetch-depth: 0 # the upgrade tests build earlier releases
       - run: git config --global --add safe.directory "$PWD"
-      - if: contains(fromJSON('["helm", "conversion", "more-versions"]'), matrix.part) || startsWith(matrix.part, 'major') || endsWith(matrix.part, 'lives')
+      - if: contains(fromJSON('["helm", "conversion", "more-versions", "site"]'), matrix.part) || startsWith(matrix.part, 'major') || endsWith(matrix.part, 'lives')
         uses: mamba-org/setup-micromamba@v2
       - run: make test-all PART=${{ matrix.part }}

@@ -145,7 +145,7 @@ func TestDelayedStandbyTakesOver(t *testing.T) {
 // survives a switchover and the switchover back.
 func TestFailoverSlots(t *testing.T) {
 	if binaries(t).Major < 17 {
-		pgtest.Long(t) // make test-ci runs this test on the newest version
+		pgtest.Long(t) // the suite short-versions runs this test on the newest version
 		t.Logf("version %d has no failover slots", binaries(t).Major)
 		return
 	}

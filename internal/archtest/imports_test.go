@@ -224,12 +224,13 @@ func sources(t *testing.T) []*source {
 			return nil
 		}
 		fset := token.NewFileSet()
-		file, err := parser.ParseFile(fset, name, nil, parser.SkipObjectResolution)
+		file, err := parser.ParseFile(fset, name, nil, parser.SkipObjectResolution|parser.ParseComments)
 		if err != nil {
 			return err
 		}
+		onlyForCoverage := len(file.Comments) > 0 && file.Comments[0].List[0].Text == "//go:build cover"
 		all = append(all, &source{
-			name: rel, dir: path.Dir(rel), test: strings.HasSuffix(rel, "_test.go"), fset: fset, ast: file,
+			name: rel, dir: path.Dir(rel), test: strings.HasSuffix(rel, "_test.go") || onlyForCoverage, fset: fset, ast: file,
 		})
 		return nil
 	})

@@ -33,7 +33,7 @@ func TestDocumentedLinksResolve(t *testing.T) {
 		}
 	}
 	others := map[string]string{"the source code": sources(t)}
-	for _, path := range []string{"Makefile", "configs/pgproxy.yaml", "deploy", "packaging", "systemd"} {
+	for _, path := range []string{"Makefile", "test/needs.mk", "configs/pgproxy.yaml", "deploy", "packaging", "systemd"} {
 		err := fs.WalkDir(os.DirFS(root), path, func(file string, d fs.DirEntry, err error) error {
 			if err == nil && !d.IsDir() {
 				others[file] = readFile(t, filepath.Join(root, file))

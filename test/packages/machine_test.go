@@ -54,6 +54,7 @@ mkdir -p "$DIR/written/files" "$DIR/written/work"
 # Else no directory of the clean Debian can be renamed, and pgproxy renames the one of a server that is copied again.
 mount -t overlay overlay -o "redirect_dir=on,lowerdir=$LOWER,upperdir=$DIR/written/files,workdir=$DIR/written/work" "$DIR/root"
 if [ -n "$SHARED" ]; then mkdir -p "$DIR/root$SHARED"; mount --bind -o ro "$SHARED" "$DIR/root$SHARED"; fi
+if [ -n "$PGPROXY_TEST_COUNTERS" ]; then mount --bind -m "$PGPROXY_TEST_COUNTERS" "$DIR/root$PGPROXY_TEST_COUNTERS"; fi # make cover
 if [ -n "$DISK" ]; then
 	mount --bind -m "$DISK/second" "$DIR/root/disk"
 	mount --bind -m "$DISK/../nfs" "$DIR/root/nfs"

@@ -11,7 +11,7 @@ import (
 )
 
 // TestRealTakeover cuts the power of the disk owner and checks that the other host takes over without losing
-// rows. It is the only test with real DRBD that continuous integration runs.
+// rows. It is the only test with real DRBD that every release must pass.
 func TestRealTakeover(t *testing.T) {
 	pgtest.Long(t)
 	c := startCluster(t, "/run/state")

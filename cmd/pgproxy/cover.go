@@ -1,0 +1,5 @@
+//go:build cover
+
+package main
+
+import _ "github.com/pgproxy/pgproxy/internal/testing/counters" // for make cover
