@@ -16,12 +16,12 @@ import (
 // Read returns the settings in the given files, by lower-case name. The last assignment wins. A missing file or
 // directory counts as empty, because a running server keeps its settings without it. After an error, the result has
 // the settings that precede the error.
-func Read(paths ...string) (map[string]string, error) { return disk().Settings(paths...) }
+func Read(paths ...string) (map[string]string, error) { return Disk().Settings(paths...) }
 
 // ReadEnvironment is like Read for the file environment of a Debian cluster. As in pg_ctlcluster(1), names
 // keep their case, and a backslash only quotes the next character.
 func ReadEnvironment(path string) (map[string]string, error) {
-	return disk().settings(parseDebianLine, path)
+	return Disk().settings(parseDebianLine, path)
 }
 
 // Files is a source of configuration files.
@@ -30,7 +30,7 @@ type Files struct {
 	List func(dir string) (paths []string, err error) // returns the files that include_dir includes, in order
 }
 
-func disk() Files {
+func Disk() Files {
 	return Files{
 		Read: func(path string) ([]byte, error) {
 			return emptyIfMissing(inputlimit.ReadFile(path, inputlimit.MaxFile))

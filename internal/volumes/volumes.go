@@ -48,10 +48,11 @@ type List []Volume
 // Of returns the volumes of a data directory with its WAL and tablespaces, and of further paths, which may be empty.
 // It reads the tables of mounts below root, which is "/" except in tests.
 func Of(root, dataDirectory string, others ...string) (List, error) {
-	mounted, err := mountPoints(root)
-	if err != nil {
-		return nil, fmt.Errorf("list mount points: %w", err)
-	}
+	return At(root, Passed(dataDirectory, others...))
+}
+
+// Passed returns the directories on the way to the server's files. It is the part of Of that reads the data directory.
+func Passed(dataDirectory string, others ...string) []string {
 	paths := append([]string{filepath.Join(dataDirectory, "pg_wal")}, others...)
 	links, _ := os.ReadDir(filepath.Join(dataDirectory, "pg_tblspc")) // The data directory may be missing.
 	for _, link := range links {
@@ -59,12 +60,21 @@ func Of(root, dataDirectory string, others ...string) (List, error) {
 	}
 	var passed []string
 	for _, path := range paths {
-		passed = append(passed, traversed(path)...)
+		passed = append(passed, slices.DeleteFunc(Way(path), isLink)...)
 	}
 	slices.Sort(passed)
+	return slices.Compact(passed)
+}
+
+// At returns the volumes for a result of Passed. It is the part of Of that reads the tables of mounts.
+func At(root string, passed []string) (List, error) {
+	mounted, err := mountPoints(root)
+	if err != nil {
+		return nil, fmt.Errorf("list mount points: %w", err)
+	}
 	var all List
 	fstab := readFstab(root)
-	for _, path := range slices.Compact(passed) {
+	for _, path := range passed {
 		v := Volume{Path: path, Mounted: mounted[path]}
 		if strings.Contains(v.readDeclaration(root, fstab), "subvol") {
 			_, v.Mounted = mounted[path] // A btrfs subvolume can look as if it were bound onto itself.
@@ -77,22 +87,29 @@ func Of(root, dataDirectory string, others ...string) (List, error) {
 // maxLinks is the kernel's limit for following symbolic links.
 const maxLinks = 40
 
-// traversed returns the real paths that the kernel passes while it resolves an absolute path. They need not exist.
-func traversed(path string) (all []string) {
+// Way returns the directories and links that the kernel passes while it resolves an absolute path, and then the result.
+// They have their real paths, and need not exist.
+func Way(path string) (all []string) {
 	at, links := "/", 0
 	for path != "" && links <= maxLinks {
 		var name string
 		name, path, _ = strings.Cut(path, "/")
 		next := filepath.Join(at, name)
-		if target, err := os.Readlink(next); err == nil {
-			if path, links = target+"/"+path, links+1; filepath.IsAbs(target) {
-				at = "/"
-			}
-		} else if at = next; at != "/" {
-			all = append(all, at)
+		if name != "" && next != "/" {
+			all = append(all, next)
+		}
+		if target, err := os.Readlink(next); err != nil {
+			at = next
+		} else if path, links = target+"/"+path, links+1; filepath.IsAbs(target) {
+			at = "/"
 		}
 	}
 	return all
+}
+
+func isLink(path string) bool {
+	_, err := os.Readlink(path)
+	return err == nil
 }
 
 // Record writes the mount points to a file for Check. It covers the volumes that no table declares, such as those of ZFS.

@@ -146,7 +146,7 @@ func md5Note(roles []string) []string {
 
 // checkUnchanged returns an error if the plan no longer describes the server's file.
 func (a *access) checkUnchanged() error {
-	if readText(a.file) != a.text {
+	if a.server.Owner.readText(a.file) != a.text {
 		return fmt.Errorf("%s has changed since the plan was made", a.file)
 	}
 	return nil
@@ -207,7 +207,7 @@ func (a *access) blockStep(ctx context.Context, block string) (Step, error) {
 			if err := a.checkUnchanged(); err != nil {
 				return err
 			}
-			if err := EditFile(a.file, func(string) string { return block + a.own }); err != nil {
+			if err := a.server.Owner.editFile(a.file, func(string) string { return block + a.own }); err != nil {
 				return err
 			}
 			_, err := a.server.SQL(ctx, "postgres", "SELECT pg_reload_conf()")
@@ -218,7 +218,7 @@ func (a *access) blockStep(ctx context.Context, block string) (Step, error) {
 
 // checkEditable returns an error if the agent could not replace the server's HBA file.
 func checkEditable(ctx context.Context, s *Server, file string) error {
-	if dir := filepath.Dir(resolved(file)); exists(dir) && !s.canWrite(ctx, dir) {
+	if dir := filepath.Dir(resolved(file)); exists(dir) && !s.Owner.canWrite(ctx, dir) {
 		return fmt.Errorf("pgproxy keeps the members' addresses in %s current, so the user %s must be able to write to %s", file, s.User, dir)
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
@@ -77,13 +78,22 @@ func (o Owner) Command(ctx context.Context, program string, args ...string) *exe
 	return cmd
 }
 
-// groups returns the supplementary groups of the user. On Debian, PostgreSQL needs one to read its TLS key.
+// knownGroups maps a user's ID to the result of groups, which nearly every access to a file needs.
+var knownGroups sync.Map
+
+// groups returns the groups of the user, the primary one first. On Debian, PostgreSQL needs one to read its TLS key.
 func (o Owner) groups(ctx context.Context) (ids []uint32) {
+	if known, ok := knownGroups.Load(o.UID); ok {
+		return known.([]uint32)
+	}
 	list, _ := execute(exec.CommandContext(ctx, "id", "-G", strconv.Itoa(o.UID))) // Most programs need no group.
 	for field := range strings.FieldsSeq(list) {
 		if id, err := strconv.ParseUint(field, 10, 32); err == nil {
 			ids = append(ids, uint32(id))
 		}
+	}
+	if len(ids) > 0 {
+		knownGroups.Store(o.UID, ids)
 	}
 	return ids
 }
@@ -116,10 +126,20 @@ func writeFile(path string, data []byte, owner Owner, mode fs.FileMode) error {
 // EditFile replaces the content of an existing file with the result of edit. It keeps the owner and mode, and
 // follows symbolic links.
 func EditFile(path string, edit func(old string) string) error {
-	return controller(path).As(func() error { return editFile(path, edit) })
+	return controller(path).editFile(path, edit)
 }
 
-func editFile(path string, edit func(old string) string) error {
+// writeFile is like WriteFile, but this user writes and owns the file.
+func (o Owner) writeFile(path string, data []byte, mode fs.FileMode) error {
+	return o.As(func() error { return writeFile(path, data, o, mode) })
+}
+
+// editFile is like EditFile with this user's rights. A user other than root becomes the owner.
+func (o Owner) editFile(path string, edit func(old string) string) error {
+	return o.As(func() error { return editFile(path, o, edit) })
+}
+
+func editFile(path string, user Owner, edit func(old string) string) error {
 	path, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return err
@@ -137,7 +157,7 @@ func editFile(path string, edit func(old string) string) error {
 		return nil
 	}
 	stat := info.Sys().(*syscall.Stat_t)
-	return WriteFile(path, []byte(next), Owner{int(stat.Uid), int(stat.Gid)}, info.Mode().Perm())
+	return writeFile(path, []byte(next), cmp.Or(user, Owner{int(stat.Uid), int(stat.Gid)}), info.Mode().Perm())
 }
 
 func exists(path string) bool {

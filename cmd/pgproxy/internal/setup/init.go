@@ -104,7 +104,7 @@ func resumedPlan(ctx context.Context, host firstHost, server *Server, wanted *co
 	}
 	if file, err := server.Setting(ctx, "hba_file"); err == nil {
 		for _, network := range host.allowed {
-			if !strings.Contains(readText(file), network.String()) {
+			if !strings.Contains(server.Owner.readText(file), network.String()) {
 				return Plan{}, fmt.Errorf("pgproxy init has already set up this host, without the network %s; add its lines to %s on every host", network, file)
 			}
 		}
@@ -227,20 +227,20 @@ func (c *Init) configStep(owner Owner, config string, mode fs.FileMode) Step {
 			if err := WriteFile(SecretFile, []byte(c.Secret+"\n"), owner, 0o600); err != nil {
 				return err
 			}
-			if err := errors.Join(forgetShared(StateDirectory), os.MkdirAll(StateDirectory, 0o700)); err != nil {
-				return err
-			}
-			_ = os.Remove(filepath.Join(StateDirectory, watchdog.PermissionFile)) // Root must not write through a link.
-			if err := errors.Join(watchdog.PermitNewCluster(StateDirectory), os.Chown(StateDirectory, owner.UID, owner.GID)); err != nil {
-				return err
-			}
-			// The permission must survive a power failure if the configuration does.
-			if err := errors.Join(atomicfile.SyncDir(StateDirectory), atomicfile.SyncDir(filepath.Dir(StateDirectory))); err != nil {
+			if err := errors.Join(forgetShared(StateDirectory), permitNewCluster(StateDirectory, owner)); err != nil {
 				return err
 			}
 			return WriteFile(ConfigFile, []byte(config), Owner{GID: owner.GID}, mode)
 		},
 	}
+}
+
+// permitNewCluster lets the member create a cluster. The permission must survive a power failure if the configuration does.
+func permitNewCluster(dataDir string, owner Owner) error {
+	if err := errors.Join(giveDirectory(dataDir, owner), owner.remove(filepath.Join(dataDir, watchdog.PermissionFile))); err != nil {
+		return err
+	}
+	return owner.As(func() error { return errors.Join(watchdog.PermitNewCluster(dataDir), atomicfile.SyncDir(dataDir)) })
 }
 
 // awaitPrimary returns nil once the cluster has a primary that clients can write to.

@@ -99,7 +99,7 @@ func updatePlan(ctx context.Context, a *access) (Plan, error) {
 	if err != nil {
 		return plan, err
 	}
-	shared, err := member.SharedValues(a.cfg)
+	shared, err := sharedValues(a.cfg)
 	if err != nil {
 		return plan, err
 	}

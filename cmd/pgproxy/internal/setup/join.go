@@ -151,7 +151,7 @@ func (j *joining) loadProgress() error {
 	if exists(leavingFile) {
 		return errors.New("pgproxy leave was interrupted on this host; run it again first")
 	}
-	data, err := os.ReadFile(joinFile)
+	data, err := callAs(controller(joinFile), os.ReadFile, joinFile)
 	if err == nil {
 		err = json.Unmarshal(data, &j.progress)
 	}
@@ -223,7 +223,7 @@ func (j *joining) checkStillUnused() error {
 	if isEmptyDirectory(j.server.DataDirectory) {
 		return nil
 	}
-	return refuseData(j.server, checkUnusedFiles(j.server.DataDirectory))
+	return refuseData(j.server, checkUnusedFiles(j.server))
 }
 
 // inspectCluster checks that the host fits the cluster, without using the token. It returns notes for the plan.
@@ -377,19 +377,25 @@ func (j *joining) serverSteps(p *invite.Preview) []Step {
 		}
 		return s.Stop(ctx)
 	}}
-	rename := Step{Title: "Rename the unused data directory", Do: func(context.Context) error {
+	rename := Step{Title: "Rename the unused data directory", Do: func(ctx context.Context) error {
 		if err := j.checkStillUnused(); err != nil {
 			return err
 		}
-		if !isEmptyDirectory(data) {
+		if !isEmptyDirectory(s.DataDirectory) {
 			j.progress.Renamed = unusedName(data, beforeJoin)
 		}
 		if err := j.progress.save(); err != nil {
 			return err
 		}
-		return setAside(s.DataDirectory, beforeJoin, s.Owner)
+		interrupted := strings.HasPrefix(j.progress.Renamed, s.DataDirectory+beforeJoin) && ownerOf(j.progress.Renamed).UID == s.Owner.UID
+		s.namedByRoot = s.namedByRoot || interrupted
+		err := s.setAside(ctx, beforeJoin)
+		if errors.Is(err, fs.ErrPermission) {
+			return fmt.Errorf("%w; make %s an empty directory that belongs to the user %s", err, data, s.User)
+		}
+		return err
 	}}
-	if rename.Details = []string{data + " becomes " + unusedName(data, beforeJoin)}; isEmptyDirectory(data) {
+	if rename.Details = []string{data + " becomes " + unusedName(data, beforeJoin)}; isEmptyDirectory(s.DataDirectory) {
 		rename.Title, rename.Details = "Prepare the empty data directory "+data, nil
 	}
 	settings := Step{Title: "Take over the primary's settings and HBA rules", Do: j.writePostgres, Details: []string{

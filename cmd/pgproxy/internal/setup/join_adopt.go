@@ -126,7 +126,7 @@ func (j *joining) adoptionSteps(ctx context.Context, p *invite.Preview) ([]Step,
 			return nil
 		}
 		var cutErr error
-		err := EditFile(file, func(old string) string {
+		err := s.Owner.editFile(file, func(old string) string {
 			var before, after string
 			if before, _, after, cutErr = hbablock.Cut(old); cutErr != nil {
 				return old

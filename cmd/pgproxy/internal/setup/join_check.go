@@ -102,7 +102,7 @@ func (j *joining) checkLogins(ctx context.Context, p *invite.Preview) (notes []s
 func checkRoom(ctx context.Context, s *Server, needs invite.Needs) (inPlace bool, err error) {
 	data, sizes := resolved(s.DataDirectory), map[string]uint64{}
 	add := func(dir string, size uint64) {
-		if isMountPoint(dir) || !s.canWrite(ctx, filepath.Dir(dir)) {
+		if isMountPoint(dir) || !s.Owner.canWrite(ctx, filepath.Dir(dir)) {
 			inPlace = true
 		}
 		for !exists(dir) {
@@ -110,11 +110,12 @@ func checkRoom(ctx context.Context, s *Server, needs invite.Needs) (inPlace bool
 		}
 		sizes[dir] += size
 	}
-	if add(data, needs.Bytes); isMountPoint(data) && !isEmptyDirectory(data) {
+	if add(data, needs.Bytes); isMountPoint(data) && !isEmptyDirectory(s.DataDirectory) {
 		return false, fmt.Errorf("%s is a mount point, so its unused cluster cannot be renamed; stop the server, and empty the directory yourself", data)
 	}
 	for dir, size := range needs.Tablespaces {
-		if dir = resolved(dir); !isEmptyDirectory(dir) || !s.canWrite(ctx, dir) && (exists(dir) || !s.canWrite(ctx, filepath.Dir(dir))) {
+		empty := isEmptyDirectory(dir)
+		if dir = resolved(dir); !empty || !s.Owner.canWrite(ctx, dir) && (exists(dir) || !s.Owner.canWrite(ctx, filepath.Dir(dir))) {
 			return false, fmt.Errorf("the primary has a tablespace in %s; on this host, that must be an empty directory that belongs to the user %s", dir, s.User)
 		}
 		add(dir, size)

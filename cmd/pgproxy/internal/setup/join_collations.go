@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -50,7 +49,7 @@ func collationVersions(ctx context.Context, s *Server, all []invite.Collation) (
 	if err != nil {
 		return nil, err
 	}
-	defer os.RemoveAll(dir)
+	defer s.Owner.discard(dir)
 	initdb := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "initdb"), "-D", dir, "--no-sync", "--wal-segsize=1", "--locale=C", "--encoding=UTF8", "--auth=reject")
 	if _, err := execute(initdb); err != nil {
 		return nil, err

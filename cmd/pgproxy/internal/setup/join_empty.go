@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -35,9 +36,15 @@ var singleUserRow = regexp.MustCompile(`(?s) = "(.*?)"\s+\(typeid`)
 
 // isEmptyDirectory reports whether a directory is empty or missing. A new file system counts as empty.
 func isEmptyDirectory(path string) bool {
-	entries, err := os.ReadDir(path)
-	if len(entries) == 1 && entries[0].Name() == "lost+found" {
-		return isEmptyDirectory(filepath.Join(path, "lost+found"))
+	entries, err := callAs(controller(path), os.ReadDir, path)
+	if len(entries) == 1 && entries[0].Name() == "lost+found" { // Only root can list it.
+		found, err := os.OpenFile(filepath.Join(path, "lost+found"), os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
+		if err != nil {
+			return false
+		}
+		defer found.Close()
+		_, err = found.ReadDir(1)
+		return errors.Is(err, io.EOF)
 	}
 	return len(entries) == 0 && (err == nil || errors.Is(err, fs.ErrNotExist))
 }
@@ -48,7 +55,7 @@ func checkUnused(ctx context.Context, s *Server) error {
 	if isEmptyDirectory(s.DataDirectory) {
 		return nil
 	}
-	err := checkUnusedFiles(s.DataDirectory)
+	err := checkUnusedFiles(s)
 	switch {
 	case err != nil:
 	case s.Running(ctx):
@@ -69,14 +76,15 @@ func refuseData(s *Server, reason error) error {
 }
 
 // checkUnusedFiles looks for files that show that a cluster has been used.
-func checkUnusedFiles(dir string) error {
+func checkUnusedFiles(s *Server) error {
+	dir := s.DataDirectory
 	switch {
 	case !exists(filepath.Join(dir, "PG_VERSION")) || !exists(filepath.Join(dir, "global", "pg_control")):
 		return errors.New("it has files, but is not a complete data directory")
 	case exists(filepath.Join(dir, "standby.signal")) || exists(filepath.Join(dir, "recovery.signal")) || exists(filepath.Join(dir, "backup_label")):
 		return errors.New("it is a standby or a backup of another server")
 	}
-	return pgdata.CheckUnused(dir)
+	return s.Owner.As(func() error { return pgdata.CheckUnused(dir) })
 }
 
 // checkUnusedCatalogs looks for objects that have no file of their own. query runs userObjectsQuery in a database.
@@ -97,10 +105,10 @@ func checkUnusedCatalogs(query func(database string) (string, error)) error {
 // cluster itself stays as it is.
 func checkUnusedCopy(ctx context.Context, s *Server) error {
 	dir := resolved(s.DataDirectory) + ".pgproxy-inspect"
-	if !s.canWrite(ctx, filepath.Dir(dir)) {
+	if !s.Owner.canWrite(ctx, filepath.Dir(dir)) {
 		return fmt.Errorf("it cannot be examined while its server is stopped, because the user %s cannot make a copy next to it", s.User)
 	}
-	defer os.RemoveAll(dir)
+	defer s.Owner.discard(dir)
 	const script = `rm -rf "$2" && cp -RL "$1" "$2" && cd "$2" && rm -f postmaster.pid postgresql.conf postgresql.auto.conf && touch postgresql.conf && chmod 700 .`
 	if _, err := execute(s.Owner.Command(ctx, "sh", "-c", script, "sh", resolved(s.DataDirectory), dir)); err != nil {
 		return fmt.Errorf("it cannot be examined: %w", err)
@@ -152,10 +160,10 @@ func unusedName(path, suffix string) string {
 	return name
 }
 
-// setAside renames a directory that has content, and leaves an empty directory in its place.
-func setAside(dir, suffix string, owner Owner) error {
-	return controller(dir).As(func() error {
-		dir = resolved(dir)
+// setAside renames the data directory if it has content, and leaves an empty directory in its place.
+func (s *Server) setAside(ctx context.Context, suffix string) error {
+	return s.Owner.beside(ctx, s.DataDirectory, s.namedByRoot).As(func() error {
+		dir, owner := resolved(s.DataDirectory), s.Owner
 		if !isEmptyDirectory(dir) {
 			if err := os.Rename(dir, unusedName(dir, suffix)); err != nil {
 				return err
@@ -185,6 +193,13 @@ func makeOwnedDirectory(dir string, owner Owner, mode fs.FileMode) error {
 		return err
 	}
 	return os.Rename(temporary, dir)
+}
+
+// giveDirectory makes a directory that root has named belong to owner. It creates a missing one.
+func giveDirectory(dir string, owner Owner) error {
+	return controller(dir).As(func() error {
+		return errors.Join(makeOwnedDirectory(dir, owner, 0o700), os.Chown(dir, owner.UID, owner.GID), atomicfile.SyncDir(filepath.Dir(dir)))
+	})
 }
 
 // isWithin reports whether path is dir or lies below it.

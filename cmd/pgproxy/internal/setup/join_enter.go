@@ -14,6 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/pgupgrade"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/console"
 )
@@ -63,7 +64,7 @@ func ignoreCutOff(err error) error {
 
 // readOwnConfig parses a configuration file of this host.
 func readOwnConfig(path string) (*configs.Config, error) {
-	text, err := os.ReadFile(path)
+	text, err := callAs(controller(path), os.ReadFile, path)
 	if err != nil {
 		return nil, err
 	}
@@ -74,8 +75,8 @@ func readOwnConfig(path string) (*configs.Config, error) {
 	if f.Config.Member() == nil {
 		return nil, fmt.Errorf("%s describes a standalone pgproxy, which belongs to no cluster", path)
 	}
-	member.UseUpgradedPaths(f.Config)
-	return f.Config, nil
+	planner := controller(filepath.Join(pgupgrade.Directory(f.Config.DataDir), "*"))
+	return f.Config, planner.As(func() error { member.UseUpgradedPaths(f.Config); return nil })
 }
 
 // enter has the local member admitted, unless it already votes.

@@ -214,7 +214,7 @@ func readServerFile(ctx context.Context, conn *pgconn.PgConn, name string) ([]by
 // them into the base backup.
 func (j *joining) writePostgres(context.Context) error {
 	// A former witness has the directory already, but installing PostgreSQL may have changed the user or its ID.
-	if err := errors.Join(makeOwnedDirectory(StateDirectory, j.owner, 0o700), os.Chown(StateDirectory, j.owner.UID, j.owner.GID)); err != nil {
+	if err := giveDirectory(StateDirectory, j.owner); err != nil {
 		return err
 	}
 	// The other member chooses the paths, so they get no more than the rights of the server's user.
@@ -246,7 +246,7 @@ func (j *joining) writePostgresFiles() error {
 			return err
 		}
 		// A file that only this host has would override the primary's settings.
-		for _, path := range glob(target, "*.conf") {
+		for _, path := range j.owner.glob(target, "*.conf") {
 			if _, sent := j.files.postgres[path]; !sent && isWithin(path, filepath.Dir(s.ConfigFile)) {
 				if err := os.Rename(path, unusedName(path, beforeJoin)); err != nil {
 					return err
@@ -298,7 +298,7 @@ func (j *joining) writeConfig(ctx context.Context) (err error) {
 		switch {
 		case isWithin(path, ConfigDirectory):
 			j.progress.Delivered = append(j.progress.Delivered, path)
-			err = errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), controller(path).As(write))
+			err = controller(path).As(func() error { return errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), write()) })
 		case !exists(path):
 			err = explainPermission(j.owner.As(write))
 		}

@@ -27,7 +27,7 @@ func ownSettings(ctx context.Context, s *Server) map[string]string {
 	for _, name := range hostSettings {
 		value, err := s.Setting(ctx, name)
 		if err != nil { // There is no data directory, or this version lacks the setting.
-			value = settingIn(s.ConfigFile, name)
+			value = s.fileSetting(name)
 		}
 		if value != "" {
 			own[name] = value

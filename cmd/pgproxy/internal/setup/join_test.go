@@ -239,8 +239,8 @@ func TestUnusedCluster(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		wantError(t, extra, checkUnusedFiles(dir), want)
-		wantError(t, "other files", checkUnusedFiles(filepath.Join(dir, "base")), "not a complete data directory")
+		wantError(t, extra, checkUnusedFiles(&Server{DataDirectory: dir}), want)
+		wantError(t, "other files", checkUnusedFiles(&Server{DataDirectory: filepath.Join(dir, "base")}), "not a complete data directory")
 	}
 }
 

@@ -108,7 +108,7 @@ func (l *leaving) stopServer() Step {
 	s := l.server
 	return Step{Title: "Stop PostgreSQL on this host", Do: func(ctx context.Context) error {
 		if exists(filepath.Join(s.DataDirectory, "PG_VERSION")) {
-			if err := WriteFile(filepath.Join(s.DataDirectory, "standby.signal"), nil, s.Owner, 0o600); err != nil {
+			if err := s.Owner.writeFile(s.dataFile("standby.signal"), nil, 0o600); err != nil {
 				return err
 			}
 		}
@@ -145,7 +145,7 @@ func (l *leaving) retireData() Step {
 		if err := l.stopServer().Do(ctx); err != nil || isMountPoint(data) {
 			return err
 		}
-		err := setAside(l.server.DataDirectory, afterLeave, l.server.Owner)
+		err := l.server.setAside(ctx, afterLeave)
 		if errors.Is(err, fs.ErrPermission) {
 			l.Printf("The user %s may not rename %s. It can start only as a standby; move it away before this host joins again.\n", l.server.User, data)
 			return nil
@@ -166,7 +166,7 @@ func (l *leaving) forget(context.Context) error {
 	// A data_dir in another place may hold other files, and the package's may hold a data directory by mistake.
 	if c.DataDir == StateDirectory && len(glob(c.DataDir, "*/PG_VERSION")) == 0 && (c.Agent == nil || !isWithin(resolved(c.Agent.DataDirectory), resolved(c.DataDir))) {
 		for _, path := range glob(c.DataDir, "*") {
-			err = errors.Join(err, os.RemoveAll(path))
+			err = errors.Join(err, controller(c.DataDir).As(func() error { return os.RemoveAll(path) })) // It follows no link below DataDir.
 		}
 	} else {
 		l.Printf("Delete the cluster state in %s yourself.\n", c.DataDir)
@@ -180,7 +180,7 @@ func (l *leaving) forget(context.Context) error {
 	}
 	for _, path := range secrets {
 		if strings.HasPrefix(path, ConfigDirectory+"/") {
-			err = errors.Join(err, ignoreMissing(os.Remove(path)))
+			err = errors.Join(err, controller(path).remove(path))
 		}
 	}
 	if err != nil {

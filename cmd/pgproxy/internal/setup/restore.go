@@ -68,7 +68,7 @@ func (r *Restore) Do(ctx context.Context, step func(context.Context) error) erro
 		return err
 	}
 	switch node := r.cluster.Node; {
-	case node == "" && (r.record.Aside || slices.ContainsFunc(r.record.Places, place.hasOldData)):
+	case node == "" && (r.record.Aside || slices.ContainsFunc(r.record.Places, func(p place) bool { return r.oldEntries(p) > 0 })):
 		// Another host may have given this one up during a move, or after the promotion.
 		r.accepted = r.record.Promoted && r.cluster.Primary == ownBackend(r.server.cfg).Name && !r.cluster.Rebuild
 		r.record = restoreRecord{Kept: slices.Concat(r.record.Kept, r.record.Places)}
@@ -81,12 +81,15 @@ func (r *Restore) Do(ctx context.Context, step func(context.Context) error) erro
 	return step(ctx)
 }
 
+// oldEntries returns the number of entries that have been moved aside from p.
+func (r *Restore) oldEntries(p place) int { return len(r.server.Owner.glob(p.aside(), "*")) }
+
 func (r *Restore) save() error {
 	text, err := json.Marshal(r.record)
 	if err != nil {
 		return err
 	}
-	return WriteFile(r.server.agentFile(restoreFile), text, r.server.Owner, 0o600)
+	return r.server.Owner.writeFile(r.server.agentFile(restoreFile), text, 0o600)
 }
 
 // propose records a step in the cluster state.
@@ -144,7 +147,7 @@ func (r *Restore) Begin(ctx context.Context) (err error) {
 				return err
 			}
 			for i, p := range r.record.Places {
-				r.record.Places[i].Moved = len(glob(p.aside(), "*"))
+				r.record.Places[i].Moved = r.oldEntries(p)
 			}
 			r.record.Aside = true
 			return r.save()
@@ -153,7 +156,7 @@ func (r *Restore) Begin(ctx context.Context) (err error) {
 
 func (r *Restore) takeOutOfUse(ctx context.Context) error {
 	for _, p := range r.record.Places {
-		if err := p.create(r.server.Owner); err != nil {
+		if err := p.create(ctx, r.server.Owner); err != nil {
 			return err
 		}
 	}
@@ -176,7 +179,7 @@ func (r *Restore) discard() Step {
 		if err := errors.Join(r.save(), r.server.stopCompletely(ctx)); err != nil {
 			return err
 		}
-		for _, link := range glob(r.server.DataDirectory, "pg_tblspc/*") {
+		for _, link := range r.server.Owner.glob(r.server.DataDirectory, "pg_tblspc/*") {
 			if dir := resolved(link); !covers(r.record.Places, dir) {
 				r.Printf("warning: only the backup has the tablespace in %s, so you must delete its files yourself\n", dir)
 			}
@@ -257,7 +260,7 @@ func (r *Restore) putBack(ctx context.Context) error {
 	if err := r.propose(ctx, "cancel"); err != nil {
 		return err
 	}
-	return removeAsides(r.record.Places)
+	return removeAsides(ctx, r.server.Owner, r.record.Places)
 }
 
 // Finish deletes the old data.
@@ -272,11 +275,11 @@ func (r *Restore) Finish(ctx context.Context) error {
 		return errors.New("no primary is up, so the old data may still be needed; see pgproxy status")
 	}
 	return r.run(ctx, "pgproxy will delete the data from before the restore.", "The restore is finished.",
-		Step{Title: "Delete these directories", Details: asides(r.record.Kept), Do: func(context.Context) error {
+		Step{Title: "Delete these directories", Details: asides(r.record.Kept), Do: func(ctx context.Context) error {
 			if err := r.each(r.record.Kept, func(p place) error { return ignoreMissing(removeEntries(p.aside(), "")) }); err != nil {
 				return err
 			}
-			if err := removeAsides(r.record.Kept); err != nil {
+			if err := removeAsides(ctx, r.server.Owner, r.record.Kept); err != nil {
 				return err
 			}
 			r.record = restoreRecord{}
@@ -288,7 +291,7 @@ func (r *Restore) Finish(ctx context.Context) error {
 // during a fast shutdown.
 func (r *Restore) stopOldServer(ctx context.Context) error {
 	s := r.server
-	waiting := func() []string { return glob(s.DataDirectory, "pg_wal/archive_status/*.ready") }
+	waiting := func() []string { return s.Owner.glob(s.DataDirectory, "pg_wal/archive_status/*.ready") }
 	for mode := "fast"; s.Running(ctx); {
 		before := waiting()
 		_, err := s.Program(ctx, "pg_ctl", "stop", "-D", s.DataDirectory, "-m", mode, "-t", "30")

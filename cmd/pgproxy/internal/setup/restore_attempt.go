@@ -203,7 +203,7 @@ func (r *Restore) writeDataFile(name, text string) error {
 	if err != nil {
 		return err
 	}
-	return WriteFile(r.server.dataFile(name), []byte(text), r.server.Owner, dir.Mode()&0o640)
+	return r.server.Owner.writeFile(r.server.dataFile(name), []byte(text), dir.Mode()&0o640)
 }
 
 func (r *Restore) attemptLog() string { return r.server.readLog(r.server.agentFile(attemptLogFile), 0) }
@@ -219,7 +219,7 @@ func (r *Restore) startAttempt(ctx context.Context, reached func(context.Context
 		options += " -c archive_library="
 	}
 	for {
-		if err := errors.Join(s.stopCompletely(ctx), WriteFile(log, nil, s.Owner, 0o600)); err != nil {
+		if err := errors.Join(s.stopCompletely(ctx), s.Owner.writeFile(log, nil, 0o600)); err != nil {
 			return err
 		}
 		if err := s.launch(ctx, options, log); err != nil {
@@ -296,7 +296,7 @@ func (r *Restore) promote(ctx context.Context) error {
 		return fmt.Errorf("the server's state is %q after the promotion%s", state, serverErrors(r.attemptLog()))
 	}
 	return s.Owner.As(func() error {
-		for _, file := range append(glob(s.DataDirectory, "pg_wal/*.history"), s.dataFile(triedFile)) {
+		for _, file := range append(s.Owner.glob(s.DataDirectory, "pg_wal/*.history"), s.dataFile(triedFile)) {
 			if info, statErr := os.Stat(file); statErr == nil && info.Size() == 0 {
 				err = errors.Join(err, os.Remove(file))
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -30,8 +31,6 @@ type place struct {
 func (p place) aside() string {
 	return p.Dir + ".pgproxy-before-" + p.Began.UTC().Format("20060102-150405")
 }
-
-func (p place) hasOldData() bool { return len(glob(p.aside(), "*")) > 0 }
 
 func asides(places []place) (dirs []string) {
 	for _, p := range places {
@@ -66,14 +65,14 @@ func (l LocalServer) findPlaces(ctx context.Context) ([]place, error) {
 		}
 	}
 	add(place{WAL: true}, l.dataFile("pg_wal"), saved.WAL)
-	add(place{Prefix: fmt.Sprintf("PG_%d_", l.Version)}, slices.AppendSeq(glob(l.DataDirectory, "pg_tblspc/*"), maps.Values(saved.Tablespaces))...)
+	add(place{Prefix: fmt.Sprintf("PG_%d_", l.Version)}, slices.AppendSeq(l.Owner.glob(l.DataDirectory, "pg_tblspc/*"), maps.Values(saved.Tablespaces))...)
 	for i, p := range all {
 		if exists(p.Dir) && ownerID(p.Dir) != strconv.Itoa(l.Owner.UID) || covers(all[i+1:], p.Dir) ||
-			slices.ContainsFunc(glob(p.Dir, p.Prefix+"*"), isMountedDirectory) {
+			slices.ContainsFunc(l.Owner.glob(p.Dir, p.Prefix+"*"), isMountedDirectory) {
 			return nil, fmt.Errorf(`%s does not belong to %s, lies in the WAL directory, or contains a mount point; see "Recovery by hand" in backups.md`, p.Dir, l.User)
 		}
 	}
-	return all, checkRoomAside(ctx, all)
+	return all, checkRoomAside(ctx, l.Owner, all)
 }
 
 // isMountedDirectory is like isMountPoint, but ignores links and files. On overlayfs, a file can have another device
@@ -84,7 +83,7 @@ func isMountedDirectory(path string) bool {
 }
 
 // checkRoomAside returns an error if the old data of the mount points would fill the file systems of their parents.
-func checkRoomAside(ctx context.Context, places []place) error {
+func checkRoomAside(ctx context.Context, owner Owner, places []place) error {
 	needed := map[syscall.Fsid]uint64{}
 	for _, p := range places {
 		if !isMountPoint(p.Dir) {
@@ -92,7 +91,7 @@ func checkRoomAside(ctx context.Context, places []place) error {
 		}
 		var size uint64
 		var parent syscall.Statfs_t
-		used, _ := execute(Owner{}.Command(ctx, "du", "-sxB1", p.Dir)) // It prints the sum even if a file vanishes.
+		used, _ := execute(owner.Command(ctx, "du", "-sxB1", p.Dir)) // It prints the sum even if a file vanishes.
 		_, err := fmt.Sscan(used, &size)
 		if err = errors.Join(err, syscall.Statfs(filepath.Dir(p.Dir), &parent)); err != nil {
 			return fmt.Errorf("measure %s: %w", p.Dir, err)
@@ -109,10 +108,14 @@ func checkRoomAside(ctx context.Context, places []place) error {
 const unstartable = 0o720
 
 // create creates both directories of the place.
-func (p place) create(owner Owner) error {
-	return controller(p.Dir).As(func() error {
+func (p place) create(ctx context.Context, owner Owner) error {
+	err := owner.beside(ctx, p.Dir, false).As(func() error {
 		return errors.Join(makeOwnedDirectory(p.Dir, owner, 0o700), makeOwnedDirectory(p.aside(), owner, unstartable), atomicfile.SyncDir(filepath.Dir(p.Dir)))
 	})
+	if errors.Is(err, fs.ErrPermission) {
+		return fmt.Errorf("%w\nIf %s is the right place for the server's files, create it and give it to the server's user", err, p.Dir)
+	}
+	return err
 }
 
 // checkAside returns an error if old entries are gone, because an operator may have moved them back.
@@ -131,9 +134,9 @@ func (p place) checkAside() error {
 func (p place) empty() error { return ignoreMissing(removeEntries(p.Dir, p.Prefix)) }
 
 // removeAsides removes the empty directories for the old entries.
-func removeAsides(places []place) (err error) {
+func removeAsides(ctx context.Context, owner Owner, places []place) (err error) {
 	for _, dir := range asides(places) {
-		err = errors.Join(err, controller(dir).As(func() error { return ignoreMissing(os.Remove(dir)) }))
+		err = errors.Join(err, owner.beside(ctx, dir, false).remove(dir))
 	}
 	return err
 }

@@ -41,6 +41,8 @@ type Server struct {
 	sockets    []string     // unix_socket_directories in the configuration files
 	volumes    volumes.List // empty on a DRBD disk, which only pgproxy may mount
 	memberDir  string       // data_dir of the host's member; empty if none is configured
+	// namedByRoot is true if DataDirectory comes from a flag or a unit, and not from a file that User can write.
+	namedByRoot bool
 }
 
 // A usualStart is the environment and the options that the agent has recorded for the server.
@@ -100,10 +102,10 @@ func (s *Server) Setting(ctx context.Context, name string) (string, error) {
 	return s.Program(ctx, "postgres", "-C", name, "-D", s.DataDirectory, "-c", "config_file="+s.ConfigFile)
 }
 
-// Running reports whether any process of the server exists. Without CAP_SYS_PTRACE, root cannot see the working
-// directories of those processes, so it also asks pg_ctl.
+// Running reports whether any process of the server exists. It also asks pg_ctl, because the working
+// directories of those processes may be hidden.
 func (s *Server) Running(ctx context.Context) bool {
-	if pids, _ := pgproc.In(s.DataDirectory); len(pids) > 0 {
+	if pids, _ := callAs(s.Owner, pgproc.In, s.DataDirectory); len(pids) > 0 {
 		return true
 	}
 	_, err := s.Program(ctx, "pg_ctl", "status", "-D", s.DataDirectory)
@@ -118,11 +120,6 @@ func (s *Server) checkPrograms() (err error) {
 	return err
 }
 
-// canWrite reports whether User can create files in a directory.
-func (s *Server) canWrite(ctx context.Context, dir string) bool {
-	_, err := execute(s.Owner.Command(ctx, "test", "-w", dir))
-	return err == nil
-}
 
 // Stop shuts the server down if it is running.
 func (s *Server) Stop(ctx context.Context) error {
@@ -162,13 +159,18 @@ func (s *Server) Start(ctx context.Context) (err error) {
 
 // findVolumes finds the volumes of the server's files, and those of further directories.
 func (s *Server) findVolumes(others ...string) (err error) {
-	s.volumes, err = volumes.Of("/", s.DataDirectory, append(others, s.ConfigFile)...)
+	var passed []string
+	if err := s.Owner.As(func() error { passed = volumes.Passed(s.DataDirectory, append(others, s.ConfigFile)...); return nil }); err != nil {
+		return err
+	}
+	s.volumes, err = volumes.At("/", passed)
 	return err
 }
 
 // checkVolumes returns an error if one of the server's volumes is not mounted.
 func (s *Server) checkVolumes() error {
-	return s.volumes.Check(filepath.Join(cmp.Or(s.memberDir, StateDirectory), "agent", volumes.RecordFile))
+	record := filepath.Join(cmp.Or(s.memberDir, StateDirectory), "agent", volumes.RecordFile)
+	return controller(record).As(func() error { return s.volumes.Check(record) })
 }
 
 // startOptions returns the options of a server that starts without a unit. They include the port and the socket
@@ -195,7 +197,7 @@ func (s *Server) startLog() string {
 // launch runs pg_ctl start, and does not wait for the server.
 func (s *Server) launch(ctx context.Context, options, log string) error {
 	// After a boot, the run-time directories may still be missing.
-	for _, dir := range append([]string{s.SocketDirectory, settingIn(s.ConfigFile, "stats_temp_directory")}, s.sockets...) {
+	for _, dir := range append([]string{s.SocketDirectory, s.fileSetting("stats_temp_directory")}, s.sockets...) {
 		if filepath.IsAbs(dir) && !exists(dir) {
 			if _, err := execute(s.Owner.Command(ctx, "install", "-d", dir)); err != nil {
 				return err

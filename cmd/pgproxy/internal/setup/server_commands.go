@@ -15,7 +15,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
@@ -128,11 +127,11 @@ func (l LocalServer) Start(ctx context.Context, out io.Writer) error {
 // addSharedSettings gives a restored backup the shared settings, because it may be older than they are. Its recovery
 // would pause at a raised limit, and its new timeline might not be archived.
 func (l LocalServer) addSharedSettings(out io.Writer) error {
-	values, err := member.SharedValues(l.cfg)
+	values, err := sharedValues(l.cfg)
 	if err != nil {
 		return err
 	}
-	return EditFile(l.dataFile(autoConf), func(old string) string {
+	return l.Owner.editFile(l.dataFile(autoConf), func(old string) string {
 		next, added := withShared(old, (&cluster.Shared{Values: values}).Settings())
 		for _, name := range added {
 			fmt.Fprintf(out, "adding the shared setting %s to %s\n", name, autoConf)
@@ -195,7 +194,7 @@ func withShared(text string, shared map[string]string) (next string, added []str
 func (s *Server) Variables(ctx context.Context) string {
 	hba, err := s.Setting(ctx, "hba_file")
 	if err != nil { // There is no data directory.
-		hba = cmp.Or(settingIn(s.ConfigFile, "hba_file"), filepath.Join(filepath.Dir(s.ConfigFile), "pg_hba.conf"))
+		hba = cmp.Or(s.fileSetting("hba_file"), filepath.Join(filepath.Dir(s.ConfigFile), "pg_hba.conf"))
 	}
 	var text strings.Builder
 	for _, v := range [][2]string{

@@ -80,7 +80,7 @@ func ConfiguredServer(ctx context.Context, cfg *configs.Config) (*Server, error)
 	if err != nil {
 		return nil, err
 	}
-	s.memberDir = cfg.DataDir
+	s.memberDir, s.namedByRoot = cfg.DataDir, false
 	if a.Storage != nil {
 		s.volumes = nil
 	}
@@ -95,10 +95,22 @@ func ConfiguredServer(ctx context.Context, cfg *configs.Config) (*Server, error)
 // superuserIn returns the role with which an agent that runs as user logs in, given its agent.connect.
 func superuserIn(connect, user string) string { return cmp.Or(libpq.Value(connect, "user"), user) }
 
+// lockFile returns the content of postmaster.pid. A stopped server has the ID 0, which no process has.
+func (s *Server) lockFile() pgproc.LockFile {
+	lock, _ := callAs(s.dataOwner(), pgproc.ReadLockFile, pgproc.PIDFile(s.DataDirectory))
+	return lock
+}
+
+// dataOwner returns Owner, or the owner of the data directory while Owner is unknown. No server runs in a directory of
+// root, so that needs no rights.
+func (s *Server) dataOwner() Owner {
+	const nobody = 65534
+	return cmp.Or(s.Owner, ownerOf(resolved(s.DataDirectory)), Owner{nobody, nobody})
+}
+
 // processFile returns the path of a file that describes the postmaster. Root may lack the capability to read it.
 func (s *Server) processFile(name string) string {
-	lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory)) // No process has the ID 0.
-	return filepath.Join("/proc", strconv.Itoa(lock.PID), name)
+	return filepath.Join("/proc", strconv.Itoa(s.lockFile().PID), name)
 }
 
 // findLog sets LogFile to the file of pg_ctl's option -l, if the server is running with one.
@@ -129,19 +141,19 @@ func (s *Server) findSocket(ctx context.Context) {
 	port, err := s.Setting(ctx, "port")
 	directories, _ := s.Setting(ctx, "unix_socket_directories") // It fails like the previous call.
 	if err != nil {
-		port, directories = settingIn(s.ConfigFile, "port"), settingIn(s.ConfigFile, "unix_socket_directories")
+		port, directories = s.fileSetting("port"), s.fileSetting("unix_socket_directories")
 	}
 	s.sockets = splitDirectories(directories)
 	s.Port, _ = strconv.Atoi(strings.TrimSpace(port))
 	s.SocketDirectory = s.sockets[0]
-	if lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory)); lock.Port != 0 && s.Running(ctx) {
+	if lock := s.lockFile(); lock.Port != 0 && s.Running(ctx) {
 		s.Port, s.SocketDirectory = lock.Port, lock.SocketDirectory
 	}
 	if s.Port = cmp.Or(s.Port, 5432); s.SocketDirectory != "" {
 		return
 	}
 	// PostgreSQL's packages create the first directory. The second is the default of a build from source.
-	if s.SocketDirectory = "/var/run/postgresql"; !s.canWrite(ctx, s.SocketDirectory) {
+	if s.SocketDirectory = "/var/run/postgresql"; !s.Owner.canWrite(ctx, s.SocketDirectory) {
 		s.SocketDirectory = "/tmp"
 	}
 }
@@ -184,6 +196,7 @@ func (f ServerFlags) choose(root string, pgdata func(unit string) string) (*Serv
 		return nil, fmt.Errorf("this host has several PostgreSQL clusters; choose one with:%s", strings.Join(choices, ""))
 	}
 	s := found[0]
+	s.namedByRoot = s.namedByRoot || s.DataDirectory == filepath.Clean(f.DataDirectory)
 	s.ConfigFile, s.BinDirectory = cmp.Or(f.ConfigFile, s.ConfigFile), cmp.Or(f.BinDirectory, s.BinDirectory)
 	if s.BinDirectory == "" {
 		return nil, fmt.Errorf("the PostgreSQL programs for %s were not found; check --data-directory, or use --bin-directory", s.DataDirectory)
@@ -215,7 +228,7 @@ func rpmServers(root string, pgdata func(unit string) string) (all []*Server) {
 			return
 		}
 		if data = filepath.Join(root, cmp.Or(pgdata(unit), data)); exists(filepath.Dir(data)) {
-			all = append(all, &Server{DataDirectory: data, ConfigFile: filepath.Join(data, "postgresql.conf"), BinDirectory: programs, Unit: unit})
+			all = append(all, &Server{DataDirectory: data, ConfigFile: filepath.Join(data, "postgresql.conf"), BinDirectory: programs, Unit: unit, namedByRoot: true})
 		}
 	}
 	for _, programs := range glob(root, "usr/pgsql-*/bin") {
@@ -244,19 +257,31 @@ func programsFor(root, dataDirectory string) string {
 	return filepath.Dir(found[0])
 }
 
-// settingIn returns the value of a setting in a configuration file and its included files, or "".
+// settingIn returns the value of a setting in a configuration file and its included files, or "". It serves while the
+// server's user is unknown. The first user other than root who controls a file chooses the next ones, so it reads all
+// further files as that user.
 func settingIn(file, name string) string {
-	settings, _ := pgconf.Read(file) // The server cannot start with such files either, and reports why.
+	var user Owner
+	reader := func(path string) Owner {
+		user = cmp.Or(user, controller(path), ownerOf(resolved(path)))
+		return user
+	}
+	settings, _ := pgconf.Files{ // The server cannot start with such files either, and reports why.
+		Read: func(path string) ([]byte, error) { return callAs(reader(path), pgconf.Disk().Read, path) },
+		List: func(dir string) ([]string, error) { return callAs(reader(dir), pgconf.Disk().List, dir) },
+	}.Settings(file)
 	return settings[name]
 }
 
-// readText returns the content of a file, or "" if it cannot be read.
-func readText(path string) string {
-	data, _ := os.ReadFile(path)
-	return string(data)
+// fileSetting is like settingIn for the server's postgresql.conf.
+func (s *Server) fileSetting(name string) string {
+	var settings map[string]string
+	_ = s.Owner.As(func() (err error) { settings, err = pgconf.Read(s.ConfigFile); return err })
+	return settings[name]
 }
 
-func glob(root, pattern string) []string {
-	paths, _ := filepath.Glob(filepath.Join(root, pattern)) // A malformed pattern matches nothing.
-	return paths
-}
+// readText returns the content of a file that root has named, or "" if its controller cannot read it.
+func readText(path string) string { return controller(path).readText(path) }
+
+// glob is like Owner.glob for a pattern that root has named.
+func glob(root, pattern string) []string { return controller(filepath.Join(root, pattern)).glob(root, pattern) }

@@ -42,7 +42,7 @@ func sizeOf(path string) int64 {
 func (s *Server) watchLogs(ctx context.Context) func() string {
 	settings, _ := s.settings() // The server reports that error itself.
 	files := func() []string {
-		return append(glob(absoluteFrom(s.DataDirectory, cmp.Or(settings["log_directory"], "log")), "*"), s.startLog())
+		return append(s.Owner.glob(absoluteFrom(s.DataDirectory, cmp.Or(settings["log_directory"], "log")), "*"), s.startLog())
 	}
 	began, sizes := time.Now(), map[string]int64{}
 	for _, file := range files() {

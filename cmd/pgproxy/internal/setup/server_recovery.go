@@ -24,8 +24,9 @@ const (
 func (s *Server) dataFile(name string) string { return filepath.Join(s.DataDirectory, name) }
 
 // settings returns the settings in the configuration files.
-func (s *Server) settings() (map[string]string, error) {
-	return pgconf.Read(s.ConfigFile, s.dataFile(autoConf))
+func (s *Server) settings() (all map[string]string, err error) {
+	err = s.Owner.As(func() (err error) { all, err = pgconf.Read(s.ConfigFile, s.dataFile(autoConf)); return err })
+	return all, err
 }
 
 // recovers reports whether the server starts in recovery.
@@ -48,7 +49,7 @@ func field(text, label string) string {
 
 // checkVersion returns an error unless the data directory has the major version of the programs.
 func (s *Server) checkVersion() error {
-	switch version := strings.TrimSpace(readText(s.dataFile("PG_VERSION"))); version {
+	switch version := strings.TrimSpace(s.Owner.readText(s.dataFile("PG_VERSION"))); version {
 	case fmt.Sprint(s.Version):
 		return nil
 	case "":
@@ -70,7 +71,7 @@ func (s *Server) timelineNumber(value string) string {
 	if value != "current" {
 		return value
 	}
-	return field(cmp.Or(readText(s.dataFile("backup_label")), readText(s.dataFile("backup_label.old"))), "START TIMELINE")
+	return field(cmp.Or(s.Owner.readText(s.dataFile("backup_label")), s.Owner.readText(s.dataFile("backup_label.old"))), "START TIMELINE")
 }
 
 // timelineValue returns the value of recovery_target_timeline for a timeline. A number needs the history file, which the
@@ -99,7 +100,7 @@ func (l LocalServer) chooseTimeline(ctx context.Context, out io.Writer) error {
 	}
 	fmt.Fprintf(out, "recovering along timeline %d, the cluster's last that this host knows\n", last.Timeline)
 	line := pgconf.FormatLine(targetTimeline, l.timelineValue(last.Timeline))
-	return EditFile(l.dataFile(autoConf), func(old string) string { return old + line })
+	return l.Owner.editFile(l.dataFile(autoConf), func(old string) string { return old + line })
 }
 
 // processWait is how long the processes of a server may take to appear or to exit after pg_ctl has returned.

@@ -43,7 +43,9 @@ func addOwnUnits(all []*Server, root string, pgdata func(unit string) string) []
 		if i := slices.IndexFunc(all, func(s *Server) bool { return resolved(s.DataDirectory) == resolved(data) }); i >= 0 {
 			all[i].otherUnits = append(all[i].otherUnits, unit)
 		} else {
-			all = append(all, &Server{DataDirectory: data, ConfigFile: config, BinDirectory: filepath.Join(root, command[1]), Unit: unit})
+			all = append(all, &Server{
+DataDirectory: data, ConfigFile: config, BinDirectory: filepath.Join(root, command[1]), Unit: unit, namedByRoot: data == filepath.Dir(config),
+})
 		}
 	}
 	return all
@@ -67,13 +69,18 @@ func (s *Server) findUnits(ctx context.Context, given string) error {
 			return fmt.Errorf("--unit %s: want an installed systemd unit that starts PostgreSQL", given)
 		}
 	}
-	lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory)) // A stopped server has the ID 0.
-	postmaster := strconv.Itoa(lock.PID)
-	running := member.ServerService("/", s.DataDirectory)
+	postmaster := strconv.Itoa(s.lockFile().PID)
+	var running, packaged string
+	if err := s.dataOwner().As(func() error {
+		running, packaged = member.ServerService("/", s.DataDirectory), member.ServerUnit("/", s.DataDirectory)
+		return nil
+	}); err != nil {
+		return err
+	}
 	if running != "" && !s.hasPostmaster(ctx) {
 		running = ""
 	}
-	if running != "" && running != member.ServerUnit("/", s.DataDirectory) && unitProperty(ctx, running, "MainPID") != postmaster {
+	if running != "" && running != packaged && unitProperty(ctx, running, "MainPID") != postmaster {
 		running = "" // Another service, such as cron or pgproxy, has started the server.
 	}
 	// A unit may run another server, because its files have changed since, or name the directory in an unknown way.

@@ -3,6 +3,7 @@ package setup
 import (
 	"context"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/pgproxy/pgproxy/pcp"
@@ -12,7 +13,12 @@ import (
 const serviceTimeout = 90 * time.Second
 
 // LocalMember returns a client for the member on this host. The caller closes it.
-func LocalMember() (*pcp.Client, error) { return pcp.NewClient(pcp.Target{Socket: OperatorSocket}) }
+func LocalMember() (*pcp.Client, error) {
+	if target, err := os.Readlink(OperatorSocket); err == nil { // The service's user owns the directory.
+		return nil, fmt.Errorf("%s is a link to %s; remove it, and restart pgproxy", OperatorSocket, target)
+	}
+	return pcp.NewClient(pcp.Target{Socket: OperatorSocket})
+}
 
 // StartService returns the step that enables and starts pgproxy.service, and waits until ready returns nil.
 func StartService(ready func(ctx context.Context, local *pcp.Client) error) Step {

@@ -1,9 +1,7 @@
 package setup
 
 import (
-	"errors"
-	"io/fs"
-	"os"
+	"cmp"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
@@ -16,7 +14,7 @@ func failoverInEffect(path string) (failover.Config, error) {
 	if err != nil {
 		return failover.Config{}, err
 	}
-	shared, err := member.SharedValues(cfg)
+	shared, err := sharedValues(cfg)
 	if err != nil {
 		return failover.Config{}, err
 	}
@@ -31,8 +29,11 @@ func failoverInEffect(path string) (failover.Config, error) {
 // it into its next cluster.
 func forgetShared(dataDir string) error {
 	_, outside := configs.SharedCopies(dataDir)
-	if err := os.Remove(outside); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return controller(outside).remove(outside)
+}
+
+// sharedValues returns the values in this host's copies of the shared configuration.
+func sharedValues(cfg *configs.Config) (map[string]string, error) {
+	inside, outside := configs.SharedCopies(cfg.DataDir)
+	return callAs(cmp.Or(controller(inside), controller(outside)), member.SharedValues, cfg)
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -150,7 +149,7 @@ func (c *PrepareUpgrade) newPaths(ctx context.Context, old *Server) (p pgupgrade
 		parent = filepath.Dir(parent)
 	}
 	// Below /usr and /etc, the service can write only next to the old data directory.
-	if p.Data == old.DataDirectory || !old.canWrite(ctx, parent) || len(writableDirectories(p.Data, "")) > 0 {
+	if p.Data == old.DataDirectory || !old.Owner.canWrite(ctx, parent) || len(writableDirectories(p.Data, "")) > 0 {
 		p.Data = pgupgrade.Sibling(old.DataDirectory, old.Version, c.Version)
 	}
 	p.Data, p.Bin = filepath.Clean(cmp.Or(c.DataDirectory, p.Data)), filepath.Clean(cmp.Or(c.BinDirectory, p.Bin))
@@ -223,12 +222,11 @@ func (c *PrepareUpgrade) steps(h upgradeHost, old *Server, p *pgupgrade.Plan) (s
 			return nil, fmt.Errorf("the cluster in %s may have data, because %w; remove it with pg_dropcluster if you do not need it", to, err)
 		}
 		steps = append(steps, Step{Title: "Remove the unused cluster in " + data, Do: func(ctx context.Context) error {
-			_, err := execute(exec.CommandContext(ctx, "pg_dropcluster", "--stop", strconv.Itoa(p.To), filepath.Base(to)))
-			return err
+			return h.dropCluster(ctx, strconv.Itoa(p.To), filepath.Base(to))
 		}})
 	}
 	if exists(p.New.Data) && (len(steps) == 0 || data != p.New.Data) {
-		if files, err := os.ReadDir(p.New.Data); err != nil || len(files) > 0 {
+		if files, err := callAs(h.owner, os.ReadDir, p.New.Data); err != nil || len(files) > 0 {
 			return nil, fmt.Errorf("%s exists already; move it elsewhere, or use --data-directory", p.New.Data)
 		}
 		steps = append(steps, Step{Title: "Remove the empty directory " + p.New.Data, Do: func(context.Context) error { // of an rpm package
@@ -264,6 +262,19 @@ func (c *PrepareUpgrade) steps(h upgradeHost, old *Server, p *pgupgrade.Plan) (s
 		return next.guardUnits(ctx)
 	}}
 	return append(steps, step, guard), nil
+}
+
+// dropCluster removes one of Debian's clusters. pg_dropcluster deletes the paths that the cluster's files and links name,
+// so it must not run as root.
+func (h upgradeHost) dropCluster(ctx context.Context, version, name string) error {
+	if _, err := Systemctl(ctx, "disable", "--now", "postgresql@"+version+"-"+name+".service"); err != nil {
+		return err
+	}
+	if _, err := execute(h.owner.Command(ctx, "pg_dropcluster", "--stop", version, name)); err != nil {
+		return fmt.Errorf("%w; remove the cluster with pg_dropcluster yourself", err)
+	}
+	_, err := Systemctl(ctx, "daemon-reload")
+	return err
 }
 
 // guardUnits does for the installed units of a new version what HandOver has done for those of the old one. The other
@@ -315,7 +326,7 @@ func (h upgradeHost) copyConfiguration(ctx context.Context, p *pgupgrade.Plan) e
 	if _, err := execute(h.owner.Command(ctx, "cp", "-aT", from, to)); err != nil {
 		return err
 	}
-	if _, err := execute(exec.CommandContext(ctx, "sync", "--file-system", to)); err != nil {
+	if _, err := execute(h.owner.Command(ctx, "sync", "--file-system", to)); err != nil {
 		return err
 	}
 	return h.owner.As(func() error {
@@ -387,9 +398,24 @@ func (c *FinishUpgrade) Run(ctx context.Context) error {
 
 // writePaths edits pgproxy.yaml. It changes nothing unless the result names the new server.
 func (c *FinishUpgrade) writePaths(p *pgupgrade.Plan) error {
-	text := p.Rewrite(readText(ConfigFile))
-	if f := configs.Parse(ConfigFile, []byte(text)); f.Config == nil || f.Config.Agent == nil || f.Config.Agent.Paths() != p.New {
+	text := withNewPaths(readText(ConfigFile), p)
+	if !namesServer(text, p.New) {
 		return fmt.Errorf("set agent.data_directory to %s, agent.config_file to %s and agent.bin_directory to %s yourself", p.New.Data, p.New.Config, p.New.Bin)
 	}
 	return EditFile(ConfigFile, func(string) string { return text })
+}
+
+// withNewPaths returns the text of pgproxy.yaml after an upgrade. The server's user writes the plan, so the text stays
+// as it is unless the plan's old paths are those of its server.
+func withNewPaths(text string, p *pgupgrade.Plan) string {
+	if namesServer(text, p.Old) {
+		return p.Rewrite(text)
+	}
+	return text
+}
+
+// namesServer reports whether the text of pgproxy.yaml has the given paths of the server.
+func namesServer(text string, paths pgupgrade.Paths) bool {
+	f := configs.Parse(ConfigFile, []byte(text))
+	return f.Config != nil && f.Config.Agent != nil && f.Config.Agent.Paths() == paths
 }

@@ -14,7 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
@@ -82,13 +81,13 @@ func (h upgradeHost) checkUnused(ctx context.Context, dirs []string) error {
 	// pgproxy.yaml counts as it will be after writePaths.
 	text, server := readText(ConfigFile), h.cfg.Agent.Paths()
 	if h.plan.Switched && server == h.plan.New {
-		text = h.plan.Rewrite(text)
+		text = withNewPaths(text, h.plan)
 	}
 	f := configs.Parse(ConfigFile, []byte(text))
 	if len(f.Faults) > 0 {
 		return f.Faults
 	}
-	shared, err := member.SharedValues(h.cfg)
+	shared, err := sharedValues(h.cfg)
 	if err != nil {
 		return err
 	}
