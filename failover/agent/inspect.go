@@ -24,6 +24,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/pgdata"
+	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 // inspection is the result of one observation of the local server.
@@ -172,7 +174,7 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 	}
 	s.Follows = a.upstreamBackend(settings["primary_conninfo"], settings["primary_slot_name"])
 	// If the processes cannot be listed, the standby counts as not streaming.
-	_ = datadir.EachProcess(dir, "walreceiver", func(_ int, title string) error {
+	_ = pgproc.Each(dir, "walreceiver", func(_ int, title string) error {
 		_, position, _ := strings.Cut(title, " streaming ")
 		s.Streamed, _ = cluster.ParseLSN(position)
 		return nil
@@ -227,11 +229,11 @@ func (a *Agent) inspectControl(ctx context.Context, dir string, s *inspection) e
 
 // inspectHistory reads the history files of the server's own timeline and of the cluster's current timeline.
 func (a *Agent) inspectHistory(dir string, timeline uint32, s *inspection) (err error) {
-	if s.History, err = datadir.HistoryOf(dir, timeline); err != nil {
+	if s.History, err = pgwal.HistoryOf(dir, timeline); err != nil {
 		return err
 	}
 	s.RecordedTimeline = a.deps.State().Timeline
-	s.Recorded, err = datadir.HistoryOf(dir, s.RecordedTimeline)
+	s.Recorded, err = pgwal.HistoryOf(dir, s.RecordedTimeline)
 	return err
 }
 

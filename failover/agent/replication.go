@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
+	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
 const (
@@ -46,7 +47,7 @@ func (a *Agent) detach(ctx context.Context) error {
 		// The startup process ends the WAL receiver only when it has replayed all WAL that it has. The receiver flushes
 		// its WAL when it exits. If the signal fails, the wait times out.
 		if time.Since(began) > detachGrace {
-			_ = datadir.EachProcess(a.server.DataDir(), "walreceiver", func(pid int, _ string) error { return datadir.Signal(pid, syscall.SIGTERM) })
+			_ = pgproc.Each(a.server.DataDir(), "walreceiver", func(pid int, _ string) error { return datadir.Signal(pid, syscall.SIGTERM) })
 		}
 		row, err := query.Row(bounded, a.server.Conn, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
 		return err == nil && row[0] == "0", err

@@ -13,6 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 // archiveRestoreTimeout is how long a rewound server may wait for WAL that only the archive can still
@@ -104,7 +105,7 @@ func (w *missingWALWait) observe(postmaster int64, missing cluster.LSN, gone boo
 // findMissingWAL returns the first gap in this server's WAL, searching from the given position, and whether
 // source has removed that WAL.
 func (a *Agent) findMissingWAL(ctx context.Context, source *cluster.Backend, from cluster.LSN, timeline uint32, segment uint64) (missing cluster.LSN, gone bool, err error) {
-	history, err := datadir.HistoryOf(a.server.DataDir(), timeline)
+	history, err := pgwal.HistoryOf(a.server.DataDir(), timeline)
 	if err != nil {
 		return 0, false, err
 	}
@@ -142,8 +143,8 @@ func replaysFrom(dataDir string) (cluster.LSN, error) {
 func firstMissing(dataDir string, history []cluster.Fork, from cluster.LSN, timeline uint32, segment uint64) (cluster.LSN, uint32) {
 	for {
 		next := from - from%cluster.LSN(segment) + cluster.LSN(segment)
-		if !disk.Exists(filepath.Join(dataDir, "pg_wal", datadir.WALFileName(datadir.TimelineOf(history, timeline, next-1), uint64(from)/segment, segment))) {
-			return from, datadir.TimelineOf(history, timeline, from)
+		if !disk.Exists(filepath.Join(dataDir, "pg_wal", pgwal.FileName(pgwal.TimelineOf(history, timeline, next-1), uint64(from)/segment, segment))) {
+			return from, pgwal.TimelineOf(history, timeline, from)
 		}
 		from = next
 	}

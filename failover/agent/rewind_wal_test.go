@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 // TestFirstMissing checks firstMissing with a history in which timeline 1 ends inside segment 3, and timeline
@@ -39,7 +39,7 @@ func TestFirstMissing(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if at, timeline := firstMissing(dir, datadir.ParseHistory(history), 2*segment+40, 3, segment); at != c.want || timeline != c.timeline {
+		if at, timeline := firstMissing(dir, pgwal.ParseHistory(history), 2*segment+40, 3, segment); at != c.want || timeline != c.timeline {
 			t.Errorf("%s: %v on timeline %d, want %v on %d", c.name, at, timeline, c.want, c.timeline)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 // localWALEnd is the end of the WAL in pg_wal on a standby that has not replayed all of it since it started.
@@ -74,7 +75,7 @@ func (a *Agent) walEndAfter(ctx context.Context, from cluster.LSN, segment uint6
 // ignoring timelines before the given one. It returns "" if there is no such file. It skips preallocated and
 // recycled files, whose first page has a different WAL address.
 func newestSegment(dir string, timeline uint32, number, segment uint64) (file string, found uint32, err error) {
-	suffix := datadir.WALFileName(0, number, segment)[8:]
+	suffix := pgwal.FileName(0, number, segment)[8:]
 	matches, err := filepath.Glob(filepath.Join(dir, "????????"+suffix))
 	if err != nil {
 		return "", 0, err

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 // These are the size of a record's header, and the xl_info of the record that ends a segment early
@@ -47,7 +47,7 @@ func readWALExtent(dataDir string, from cluster.LSN) (*cluster.WALExtent, error)
 		if n > 0 && r.read(dir, files[n-1].Name(), 0) {
 			extent = r.extent(dir, files[n-1].Name())
 			extent.High = max(extent.High, from)
-			extent.History, err = datadir.HistoryOf(dataDir, extent.Timeline)
+			extent.History, err = pgwal.HistoryOf(dataDir, extent.Timeline)
 		}
 		if err = errors.Join(err, r.err); err != nil {
 			return nil, fmt.Errorf("find the end of the WAL: %w", err)
@@ -62,7 +62,7 @@ func readWALExtent(dataDir string, from cluster.LSN) (*cluster.WALExtent, error)
 
 // pageReader holds the WAL page that was read last, and the errors of all reads.
 type pageReader struct {
-	page     [datadir.WALPage]byte
+	page     [pgwal.PageSize]byte
 	address  cluster.LSN // position that the page has if it was written
 	timeline uint32      // timeline in the name of the file
 	segment  uint64      // size of the file
@@ -80,12 +80,12 @@ func (r *pageReader) read(dir, name string, n int) bool {
 	var high, low uint64
 	_, nameErr := fmt.Sscanf(name, "%08X%08X%08X", &r.timeline, &high, &low)
 	info, statErr := f.Stat()
-	_, readErr := f.ReadAt(r.page[:], int64(n)*datadir.WALPage)
+	_, readErr := f.ReadAt(r.page[:], int64(n)*pgwal.PageSize)
 	if r.err = errors.Join(r.err, nameErr, statErr, readErr); r.err != nil {
 		return false
 	}
 	r.segment = uint64(info.Size())
-	r.address = cluster.LSN(high<<32 + low*r.segment + uint64(n)*datadir.WALPage)
+	r.address = cluster.LSN(high<<32 + low*r.segment + uint64(n)*pgwal.PageSize)
 	return r.uint64(8) == uint64(r.address) // xlp_pageaddr
 }
 
@@ -95,23 +95,23 @@ func (r *pageReader) uint64(at uint64) uint64 { return binary.NativeEndian.Uint6
 
 // extent returns the end of the WAL in the segment whose first page r holds.
 func (r *pageReader) extent(dir, name string) *cluster.WALExtent {
-	e := &cluster.WALExtent{SystemID: r.uint64(datadir.PageHeader), Timeline: r.timeline}
+	e := &cluster.WALExtent{SystemID: r.uint64(pgwal.PageHeader), Timeline: r.timeline}
 	segmentEnd := r.address + cluster.LSN(r.segment)
-	last := sort.Search(int(r.segment/datadir.WALPage)-1, func(i int) bool { return !r.read(dir, name, i+1) })
+	last := sort.Search(int(r.segment/pgwal.PageSize)-1, func(i int) bool { return !r.read(dir, name, i+1) })
 	if !r.read(dir, name, last) {
 		r.err = errors.Join(r.err, fmt.Errorf("%s has changed", name))
 		return e
 	}
-	at, continued := uint64(datadir.PageHeader), r.uint32(16) // xlp_rem_len
+	at, continued := uint64(pgwal.PageHeader), r.uint32(16) // xlp_rem_len
 	if last == 0 {
-		at = datadir.LongPageHeader
+		at = pgwal.LongPageHeader
 	}
 	// A short continuation may be the rest of a switch record.
 	switched := continued > 0 && continued < recordHeader
 	e.Low = r.address + 1
 	var previous uint64
-	for at += (continued + 7) &^ 7; at < datadir.WALPage && r.uint32(at) >= recordHeader; at += (r.uint32(at) + 7) &^ 7 {
-		if at+recordHeader > datadir.WALPage {
+	for at += (continued + 7) &^ 7; at < pgwal.PageSize && r.uint32(at) >= recordHeader; at += (r.uint32(at) + 7) &^ 7 {
+		if at+recordHeader > pgwal.PageSize {
 			continue
 		}
 		// A standby writes parts of pages, so old data may follow. Only the link to the previous record proves
@@ -124,7 +124,7 @@ func (r *pageReader) extent(dir, name string) *cluster.WALExtent {
 		}
 		previous, switched = uint64(r.address)+at, r.page[at+16]&0xF0 == xlogSwitch && r.page[at+17] == 0
 	}
-	if e.High = r.address + cluster.LSN(min(at, datadir.WALPage)); switched {
+	if e.High = r.address + cluster.LSN(min(at, pgwal.PageSize)); switched {
 		e.High = segmentEnd
 	}
 	if r.uint32(4) != uint64(r.timeline) { // xlp_tli: the page may remain from a timeline that was abandoned

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -53,7 +53,7 @@ func TestWALExtent(t *testing.T) {
 		if standby != nil && standby.Low > got.High {
 			t.Fatalf("after %s: the standby has %+v, want no more than the primary's %+v", sql, standby, got)
 		}
-		if got.High == flushed && got.Low+datadir.WALPage > flushed {
+		if got.High == flushed && got.Low+pgwal.PageSize > flushed {
 			exact++
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
 // workWatch follows the server's long work for cluster.Local.Work. The main loop says what the work is, and run measures
@@ -59,11 +60,11 @@ func (w *workWatch) report(l *cluster.Local) {
 // run measures the work until ctx ends.
 func (w *workWatch) run(ctx context.Context) {
 	var (
-		first  datadir.Reading
+		first  pgproc.Reading
 		detail string
 		start  startingServer
 	)
-	for pause(ctx, datadir.MeterInterval) == nil {
+	for pause(ctx, pgproc.MeterInterval) == nil {
 		m, e := *w.measured.Load(), w.expected.Load()
 		if e.kind == "" {
 			w.measured.Store(&measuredWork{advanced: m.advanced})

@@ -36,6 +36,7 @@ var imports = map[string]struct {
 	"internal/outcome":             {[]string{"internal/cluster"}, "it reaches servers only through functions that the caller supplies"},
 	"internal/patroni":             {[]string{"internal/cluster"}, "it only asks Patroni, and reports to the components that decide"},
 	"internal/public":              {[]string{"internal/cluster"}, "it only makes copies of the cluster state and the reports"},
+	"internal/pgwal": {[]string{"internal/cluster"}, "it only needs WAL positions and timeline histories"},
 	"internal/takeover":            {[]string{"internal/cluster"}, "its rules depend only on the cluster state and on what the caller has observed"},
 	"internal/keepalive":           {[]string{"internal/timing"}, "it only turns durations into server settings"},
 	"internal/loginlog":            {[]string{"internal/logthrottle"}, "it only needs the interval between two log lines"},
@@ -133,7 +134,7 @@ const keepersApart = "a keeper gets what it needs from the agent or from another
 // shared lists small single-purpose packages that any package may import. They import no other package of the
 // module unless the imports table allows it.
 var shared = []string{
-	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/signalsql", "internal/sqlquote", "internal/textfile", "internal/unixsocket", "internal/volumes",
+	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/pgwal", "internal/secretfile", "internal/shellquote", "internal/signalsql", "internal/sqlquote", "internal/textfile", "internal/unixsocket", "internal/volumes",
 	"internal/claim", "internal/cpulimit", "internal/hbablock", "internal/hostnames", "internal/inputlimit", "internal/invite", "internal/keepalive", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/timing", "internal/version",
 }
 

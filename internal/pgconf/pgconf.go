@@ -30,6 +30,7 @@ type Files struct {
 	List func(dir string) (paths []string, err error) // returns the files that include_dir includes, in order
 }
 
+// Disk returns the Files that Read uses.
 func Disk() Files {
 	return Files{
 		Read: func(path string) ([]byte, error) {

@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 const (
@@ -102,11 +103,11 @@ func unarchivedBefore(from cluster.LSN, history []cluster.Fork, timeline uint32,
 		}
 	}
 	for n := uint64(from) / segment; ; n++ {
-		on := datadir.TimelineOf(history, timeline, cluster.LSN((n+1)*segment-1))
+		on := pgwal.TimelineOf(history, timeline, cluster.LSN((n+1)*segment-1))
 		if on == timeline {
 			return names
 		}
-		names = append(names, datadir.WALFileName(on, n, segment))
+		names = append(names, pgwal.FileName(on, n, segment))
 	}
 }
 
@@ -121,7 +122,7 @@ func (k *Keeper) inherit(v view, known cluster.Archived) (from, to cluster.LSN, 
 		// It is unknown how far the previous primary archived. Report that as a possible hole, unless the
 		// cluster may still run an earlier pgproxy release, whose agents never report that position.
 		if v.state.Format >= cluster.Release101 {
-			err = k.RecordHole("it is unknown how far the previous primary had archived", datadir.WALFileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
+			err = k.RecordHole("it is unknown how far the previous primary had archived", pgwal.FileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
 		}
 		return v.segmentStart(last.End), v.segmentStart(last.End), err
 	}

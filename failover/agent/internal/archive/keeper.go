@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 const (
@@ -171,7 +172,7 @@ func (k *Keeper) check(ctx context.Context) error {
 	v := view{state: state, segmentSize: known.Segment, history: state.History}
 	var err error
 	if len(v.history) == 0 {
-		v.history, err = datadir.HistoryOf(k.deps.Server.DataDir(), state.Timeline)
+		v.history, err = pgwal.HistoryOf(k.deps.Server.DataDir(), state.Timeline)
 	}
 	if err == nil {
 		v.kept, err = k.pruneKept(v, primary)

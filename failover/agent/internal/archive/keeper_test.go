@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 // TestUnarchivedBefore generates random timeline histories. It checks that the inherited files are exactly
@@ -48,15 +49,15 @@ func TestCovers(t *testing.T) {
 	v := view{segmentSize: segment, history: []cluster.Fork{{Timeline: 1, End: 5*segment + 9}, {Timeline: 2, End: 9*segment + 9}}}
 	second := &cluster.Archived{Timeline: 2, From: 4 * segment, To: 7 * segment}
 	for name, want := range map[string]bool{
-		datadir.WALFileName(1, 3, segment):              false, // older than the WAL that the server inherited
-		datadir.WALFileName(1, 4, segment):              true,
-		datadir.WALFileName(2, 6, segment):              true,
-		datadir.WALFileName(2, 7, segment):              false,
-		datadir.WALFileName(3, 6, segment):              false,
+		pgwal.FileName(1, 3, segment):              false, // older than the WAL that the server inherited
+		pgwal.FileName(1, 4, segment):              true,
+		pgwal.FileName(2, 6, segment):              true,
+		pgwal.FileName(2, 7, segment):              false,
+		pgwal.FileName(3, 6, segment):              false,
 		"00000002.history":                              true,
 		"00000003.history":                              false,
-		datadir.WALFileName(1, 5, segment) + ".partial": true,
-		datadir.WALFileName(2, 5, segment) + ".partial": false,
+		pgwal.FileName(1, 5, segment) + ".partial": true,
+		pgwal.FileName(2, 5, segment) + ".partial": false,
 	} {
 		if got := v.covers(second, name); got != want || v.covers(nil, name) {
 			t.Errorf("%s is covered: %t", name, got)

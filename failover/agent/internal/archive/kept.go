@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 // A primary that becomes a standby removes the WAL that it has not archived yet. The agent therefore copies
@@ -213,7 +214,7 @@ func (k *Keeper) runCommand(ctx context.Context, command, name string) (err erro
 }
 
 func pageHeaderOf(file *os.File) []byte {
-	header := make([]byte, datadir.PageHeader)
+	header := make([]byte, pgwal.PageHeader)
 	// A history file may be shorter than a page header.
 	n, _ := file.ReadAt(header, 0)
 	return header[:n]

@@ -24,6 +24,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 const segment = 1 << 20
@@ -113,7 +114,7 @@ func (h *host) runFor(d time.Duration) {
 
 // create creates a segment of timeline 1 in dir, and returns its name.
 func (h *host) create(dir string, number uint64) string {
-	name := datadir.WALFileName(1, number, segment)
+	name := pgwal.FileName(1, number, segment)
 	h.must(errors.Join(os.MkdirAll(dir, 0o700), disk.Write(filepath.Join(dir, name), []byte(name))))
 	return name
 }

@@ -3,9 +3,9 @@ package datadir
 import (
 	"fmt"
 	"os"
-	"strconv"
-	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
 // ProcessState is the state of a process according to /proc/PID/stat (see proc(5)).
@@ -31,16 +31,9 @@ func StateOfProcess(dir string, pid int) ProcessState {
 	return parseProcessState(string(content))
 }
 
-// parseProcessState parses a line of the form "PID (NAME) STATE ...". NAME may contain any character.
 func parseProcessState(stat string) ProcessState {
-	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
-	if len(fields) < 13 {
-		return ProcessState{}
-	}
-	const tick = 10 * time.Millisecond // USER_HZ is 100 on all supported architectures
-	user, _ := strconv.Atoi(fields[11])
-	system, _ := strconv.Atoi(fields[12])
-	return ProcessState{letter: fields[0][0], cpuTime: time.Duration(user+system) * tick}
+	s := pgproc.ParseStat(stat)
+	return ProcessState{letter: s.State, cpuTime: s.CPU}
 }
 
 // Unknown reports whether the process is not visible, or does not belong to the server.

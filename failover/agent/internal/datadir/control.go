@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 // Control is the parsed output of pg_controldata.
@@ -105,7 +106,7 @@ func (c Control) End(dataDir string) (cluster.LSN, uint32, error) {
 // recordLength reads the length of the latest checkpoint record from the WAL. The length is the first field
 // of the record header and never spans two pages (XLogRecord in access/xlogrecord.h).
 func recordLength(dataDir string, c Control) (uint32, error) {
-	name := filepath.Join(dataDir, "pg_wal", WALFileName(c.Timeline, uint64(c.Checkpoint)/c.SegmentSize, c.SegmentSize))
+	name := filepath.Join(dataDir, "pg_wal", pgwal.FileName(c.Timeline, uint64(c.Checkpoint)/c.SegmentSize, c.SegmentSize))
 	f, err := os.Open(name)
 	if err != nil {
 		return 0, fmt.Errorf("read shutdown checkpoint: %w", err)

@@ -130,7 +130,7 @@ func AwaitGone(ctx context.Context, dir string) error {
 
 // Wake sends SIGUSR1 to the processes of the server in dir whose title contains word. That only ends their sleep.
 func Wake(dir, word string) error {
-	return EachProcess(dir, word, func(pid int, _ string) error { return Signal(pid, syscall.SIGUSR1) })
+	return pgproc.Each(dir, word, func(pid int, _ string) error { return Signal(pid, syscall.SIGUSR1) })
 }
 
 // ProcessesIn lists the server's processes with their command lines, for an error message.
@@ -150,18 +150,6 @@ func ProcessesIn(dir string) string {
 	return strings.Join(all, ", ")
 }
 
-// EachProcess calls visit for each process of the server in dir whose title contains word.
-func EachProcess(dir, word string, visit func(pid int, title string) error) error {
-	pids, err := pgproc.In(dir)
-	for _, pid := range pids {
-		cmdline, readErr := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		title := strings.TrimRight(string(cmdline), "\x00 ")
-		if readErr == nil && strings.HasPrefix(title, "postgres: ") && slices.Contains(strings.Fields(title), word) {
-			err = errors.Join(err, visit(pid, title))
-		}
-	}
-	return err
-}
 
 // ReadLockFile is like pgproc.ReadLockFile, but a missing file counts as empty.
 func ReadLockFile(path string) (pgproc.LockFile, error) {

@@ -1,50 +1,36 @@
 package datadir
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
-// These are the sizes of a WAL page and its headers in bytes (access/xlog_internal.h). They assume a
-// wal_block_size of 8192, which no PostgreSQL package changes.
-const (
-	WALPage        = 8192
-	PageHeader     = 24
-	LongPageHeader = 40 // header of the first page of a segment
-)
 
 // RecordEnd returns the WAL position just after a record. Like PostgreSQL, it aligns the length to 8 bytes
 // and adds the headers of the pages that the record continues on.
 func RecordEnd(start cluster.LSN, length uint32, segment uint64) cluster.LSN {
 	left, at := (uint64(length)+7)&^7, uint64(start)
 	for {
-		room := WALPage - at%WALPage
+		room := pgwal.PageSize - at%pgwal.PageSize
 		if left <= room {
 			return cluster.LSN(at + left)
 		}
 		left -= room
 		at += room
 		if at%segment == 0 {
-			at += LongPageHeader
+			at += pgwal.LongPageHeader
 		} else {
-			at += PageHeader
+			at += pgwal.PageHeader
 		}
 	}
 }
 
-// WALFileName returns the file name of a WAL segment (XLogFileName in access/xlog_internal.h).
-func WALFileName(timeline uint32, number, segment uint64) string {
-	perID := (uint64(1) << 32) / segment
-	return fmt.Sprintf("%08X%08X%08X", timeline, number/perID, number%perID)
-}
 
 // WALFile is the parsed name of a file in pg_wal.
 type WALFile struct {
@@ -91,7 +77,7 @@ func TimelineAt(dataDir string, end cluster.LSN, segment uint64) (uint32, error)
 	if end == 0 || segment == 0 {
 		return 0, nil
 	}
-	suffix := WALFileName(0, uint64(end-1)/segment, segment)[8:]
+	suffix := pgwal.FileName(0, uint64(end-1)/segment, segment)[8:]
 	files, err := os.ReadDir(filepath.Join(dataDir, "pg_wal"))
 	if err != nil {
 		return 0, fmt.Errorf("find the newest timeline: %w", err)
@@ -107,47 +93,5 @@ func TimelineAt(dataDir string, end cluster.LSN, segment uint64) (uint32, error)
 	return newest, nil
 }
 
-// TimelineOf returns the timeline that contains a WAL position, given the current timeline and its history.
-func TimelineOf(history []cluster.Fork, timeline uint32, at cluster.LSN) uint32 {
-	for _, f := range slices.Backward(history) {
-		if at >= f.End {
-			break
-		}
-		timeline = f.Timeline
-	}
-	return timeline
-}
 
-// HistoryOf reads the history file of a timeline (PostgreSQL manual, "Timelines"). It returns nil if the file
-// does not exist, as for timeline 1.
-func HistoryOf(dataDir string, timeline uint32) ([]cluster.Fork, error) {
-	content, err := os.ReadFile(filepath.Join(dataDir, "pg_wal", fmt.Sprintf("%08X.history", timeline)))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read the history of timeline %d: %w", timeline, err)
-	}
-	return ParseHistory(string(content)), nil
-}
 
-// ParseHistory parses a timeline history file. It returns nil if the file is invalid.
-func ParseHistory(text string) []cluster.Fork {
-	var all []cluster.Fork
-	for line := range strings.Lines(text) {
-		words := strings.Fields(line)
-		if len(words) < 2 || strings.HasPrefix(words[0], "#") {
-			continue
-		}
-		tli, err := strconv.ParseUint(words[0], 10, 32)
-		if err != nil {
-			return nil
-		}
-		end, err := cluster.ParseLSN(words[1])
-		if err != nil {
-			return nil
-		}
-		all = append(all, cluster.Fork{Timeline: uint32(tli), End: end})
-	}
-	return all
-}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 func TestRecordEnd(t *testing.T) {
@@ -40,7 +41,7 @@ func TestHistoryNotRead(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(data, "pg_wal", "000000020000000000000003"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if history, err := HistoryOf(data, 1); history != nil || err != nil {
+	if history, err := pgwal.HistoryOf(data, 1); history != nil || err != nil {
 		t.Errorf("timeline 1: %v, %v", history, err)
 	}
 	if timeline, err := TimelineAt(data, 0x3000100, 1<<24); timeline != 2 || err != nil {
@@ -49,7 +50,7 @@ func TestHistoryNotRead(t *testing.T) {
 	var timelineErr error
 	historyErr := exhaustiontest.WithoutDescriptors(t, func() error {
 		_, timelineErr = TimelineAt(data, 0x3000100, 1<<24)
-		_, err := HistoryOf(data, 2)
+		_, err := pgwal.HistoryOf(data, 2)
 		return err
 	})
 	if !errors.Is(timelineErr, syscall.EMFILE) || !errors.Is(historyErr, syscall.EMFILE) {
@@ -66,14 +67,14 @@ func TestWALFileName(t *testing.T) {
 		{256, 16 << 20, "000000020000000100000000"},
 		{5, 1 << 30, "000000020000000100000001"},
 	} {
-		if got := WALFileName(2, tt.number, tt.segment); got != tt.want {
+		if got := pgwal.FileName(2, tt.number, tt.segment); got != tt.want {
 			t.Errorf("got %s, want %s", got, tt.want)
 		}
 	}
 }
 
 func TestParseHistory(t *testing.T) {
-	got := ParseHistory("1\t0/3000148\tno recovery target specified\n\n# comment\n2\t1/A0\tafter transaction\n")
+	got := pgwal.ParseHistory("1\t0/3000148\tno recovery target specified\n\n# comment\n2\t1/A0\tafter transaction\n")
 	want := []cluster.Fork{{Timeline: 1, End: 0x3000148}, {Timeline: 2, End: 0x1000000A0}}
 	if len(got) != 2 || got[0] != want[0] || got[1] != want[1] {
 		t.Errorf("got %v, want %v", got, want)

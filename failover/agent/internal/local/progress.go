@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
 // Progress observes the work of the server's checkpointer and startup process.
-func (s *Server) Progress() datadir.Reading { return s.meter.Read(s.DataDir()) }
+func (s *Server) Progress() pgproc.Reading { return s.meter.Read(s.DataDir()) }
 
 // WhileAdvancing returns a context that ends when the server's work has not advanced for limit. context.Cause then
 // says so. The caller must call the function that is returned.
@@ -22,7 +22,7 @@ func (s *Server) WhileAdvancing(ctx context.Context, limit time.Duration) (conte
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(datadir.MeterInterval):
+			case <-time.After(pgproc.MeterInterval):
 			}
 			if min(time.Since(began), s.meter.Read(dir).Idle()) >= limit {
 				cancel(fmt.Errorf("the server has made no progress for %v", limit))

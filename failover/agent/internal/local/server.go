@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/loginlog"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/pgproc"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
 )
 
@@ -40,7 +40,7 @@ type Server struct {
 	cfg       Config
 	log       *slog.Logger
 	logins    loginlog.Log
-	meter     datadir.Meter
+	meter     pgproc.Meter
 	paths     atomic.Pointer[pgupgrade.Paths] // never nil
 	logPath   atomic.Pointer[string]          // never nil
 	layout    atomic.Pointer[Layout]          // never nil

@@ -151,7 +151,7 @@ func (s *Server) StopClean(ctx context.Context, slot string) error {
 // EndSenders terminates all WAL senders except the one with the given process ID. A shutdown would otherwise
 // wait for them indefinitely.
 func (s *Server) EndSenders(except int) error {
-	return datadir.EachProcess(s.DataDir(), "walsender", func(pid int, title string) error {
+	return pgproc.Each(s.DataDir(), "walsender", func(pid int, title string) error {
 		if pid == except {
 			return nil
 		}

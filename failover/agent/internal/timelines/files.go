@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
 // placeholder is a history file that occupies its number. It names no parent, so no server follows it
@@ -76,7 +76,7 @@ func (k *Keeper) Discard(replayed cluster.LSN) (err error) {
 	state := k.deps.State()
 	for timeline, content := range k.known(state) {
 		path := k.path(fileName(timeline))
-		passed := !slices.ContainsFunc(datadir.ParseHistory(string(content)), func(f cluster.Fork) bool {
+		passed := !slices.ContainsFunc(pgwal.ParseHistory(string(content)), func(f cluster.Fork) bool {
 			return f.Timeline <= state.Timeline && f.End >= replayed
 		})
 		foreign := timeline > state.Timeline || k.LacksSkip(state) && timeline >= firstSkipped(state)

@@ -15,6 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
 	"github.com/pgproxy/pgproxy/internal/run"
 )
 
@@ -92,7 +93,7 @@ func (k *Keeper) archivedFile(state *cluster.State) string {
 	if end == 0 || segment == 0 {
 		return fileName(state.Timeline)
 	}
-	return datadir.WALFileName(datadir.TimelineOf(state.History, state.Timeline, end-1), uint64(end-1)/segment, segment)
+	return pgwal.FileName(pgwal.TimelineOf(state.History, state.Timeline, end-1), uint64(end-1)/segment, segment)
 }
 
 // search fetches the history files after the given timeline, until one is missing.
@@ -103,7 +104,7 @@ func (k *Keeper) search(ctx context.Context, command string, after uint32) (hist
 			return found, err
 		}
 		content, err := inputlimit.ReadFile(k.path(fetchedFile), inputlimit.MaxFile)
-		if err != nil || datadir.ParseHistory(string(content)) == nil {
+		if err != nil || pgwal.ParseHistory(string(content)) == nil {
 			return found, err
 		}
 		found[timeline] = content

@@ -1,4 +1,4 @@
-package datadir
+package pgproc
 
 import (
 	"testing"
@@ -33,6 +33,9 @@ func TestAdvancedSince(t *testing.T) {
 		{"syncs", counters{syncing: true, wakeups: 3}, true},
 		{"computes", counters{cpu: 400 * time.Millisecond}, true},
 		{"polls the WAL senders", counters{bytes: 128, wakeups: 100, cpu: 10 * time.Millisecond}, false},
+		{"replays a page", counters{bytes: 8192, wakeups: 5}, true},
+		{"asks for WAL every 10 ms", counters{withoutWAL: true, bytes: 2 << 20, wakeups: 100}, false},
+		{"fetches the next segment", counters{withoutWAL: true, bytes: 16 << 20, wakeups: 10}, true},
 		{"hangs on the disk", counters{syncing: true}, false},
 	} {
 		if got := tt.now.advancedSince(counters{}, time.Second); got != tt.want {

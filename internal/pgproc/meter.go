@@ -1,15 +1,13 @@
-package datadir
+package pgproc
 
 import (
 	"fmt"
 	"os"
 	"regexp"
-	"strconv"
+	"slices"
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
 // MeterInterval is the time between two readings of a Meter.
@@ -52,7 +50,7 @@ func (m *Meter) Read(dir string) Reading {
 	if recent {
 		return last
 	}
-	pids, _ := pgproc.In(dir) // Processes that cannot be listed show no progress.
+	pids, _ := In(dir) // Processes that cannot be listed show no progress.
 	now, seen := time.Now(), make(map[int]counters)
 	for _, pid := range pids {
 		if title := workerTitle.FindStringSubmatch(strings.TrimRight(procFile(pid, "cmdline"), "\x00 ")); title != nil {
@@ -89,6 +87,8 @@ func (m *Meter) Read(dir string) Reading {
 type counters struct {
 	checkpointer bool
 	segment      string
+	// withoutWAL is true for a startup process that has no segment open. It closes the segment before it waits for a retry.
+	withoutWAL bool
 	// syncing is true if the process waits for the disk, or writes a shutdown checkpoint. It then wakes up only to continue.
 	syncing        bool
 	bytes, wakeups uint64
@@ -99,21 +99,22 @@ type counters struct {
 // advancedSince reports whether the process has done more than poll, as the checkpointer does while it waits for the WAL senders.
 func (c counters) advancedSince(before counters, passed time.Duration) bool {
 	const page = 8192
-	return c.bytes >= before.bytes+page || c.syncing && c.wakeups > before.wakeups || c.cpu-before.cpu >= passed/5
+	// A retry reads a few pages and sleeps again, however short wal_retrieve_retry_interval is.
+	retries := c.withoutWAL && c.bytes-before.bytes < 8*page*(c.wakeups-before.wakeups)
+	transfers := c.bytes >= before.bytes+page && !retries
+	return transfers || c.syncing && c.wakeups > before.wakeups || c.cpu-before.cpu >= passed/5
 }
+
+var segmentPath = regexp.MustCompile(`/[0-9A-F]{24}$`)
 
 // readCounters reads the counters of a process, given the submatches of workerTitle.
 func readCounters(pid int, title []string) counters {
-	state, text := parseProcessState(procFile(pid, "stat")), "\n"+procFile(pid, "io")+procFile(pid, "status")
-	number := func(key string) uint64 {
-		_, rest, _ := strings.Cut(text, "\n"+key+":")
-		value, _, _ := strings.Cut(rest, "\n")
-		n, _ := strconv.ParseUint(strings.TrimSpace(value), 10, 64) // 0 if the kernel lacks the counter
-		return n
-	}
+	stat, text := ParseStat(procFile(pid, "stat")), procFile(pid, "io")+procFile(pid, "status")
+	isSegment := func(f OpenFile) bool { return segmentPath.MatchString(f.Path) }
 	return counters{
-		checkpointer: title[1] == "checkpointer", segment: title[2], syncing: state.letter == 'D' || strings.Contains(title[0], " performing "),
-		bytes: number("rchar") + number("wchar"), wakeups: number("voluntary_ctxt_switches"), cpu: state.cpuTime,
+		checkpointer: title[1] == "checkpointer", segment: title[2], syncing: stat.State == 'D' || strings.Contains(title[0], " performing "),
+		bytes: counter(text, "rchar") + counter(text, "wchar"), wakeups: counter(text, "voluntary_ctxt_switches"), cpu: stat.CPU,
+		withoutWAL: title[1] == "startup" && !slices.ContainsFunc(OpenFiles(pid), isSegment),
 	}
 }
 
