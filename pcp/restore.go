@@ -26,6 +26,9 @@ type RestoreState struct {
 	Rebuild bool `json:"rebuild,omitempty"`
 	// Taken is the highest timeline number that is known to be in use.
 	Taken uint32 `json:"taken"`
+	// Written and Archived are the furthest WAL positions on Timeline that the members know to be written and archived.
+	Written  cluster.LSN `json:"written,omitempty"`
+	Archived cluster.LSN `json:"archived,omitempty"`
 	// Archive describes the problems of the WAL archive.
 	Archive []string `json:"archive,omitempty"`
 }
@@ -122,10 +125,30 @@ func restoreStateOf(s *cluster.State, reports cluster.Reports, own string) Resto
 			shown.Taken = max(shown.Taken, timeline)
 		}
 	}
+	shown.Written, shown.Archived = knownWAL(s, reports)
 	for _, p := range s.Problems {
 		if strings.HasPrefix(p.Kind.String(), "archive_") {
 			shown.Archive = append(shown.Archive, p.Backend+": "+p.Text())
 		}
 	}
 	return shown
+}
+
+// knownWAL returns the values of RestoreState.Written and Archived.
+func knownWAL(s *cluster.State, reports cluster.Reports) (written, archived cluster.LSN) {
+	if written = s.Marks.Replicated; len(s.History) > 0 {
+		written = max(written, s.History[len(s.History)-1].End)
+	}
+	for _, r := range reports {
+		l := cmp.Or(r.Local, new(cluster.Local))
+		if l.SystemID == s.SystemID && l.Timeline == s.Timeline {
+			written = max(written, l.End)
+		}
+		// An agent keeps this position when its server's files are lost.
+		sameSystem := l.SystemID == 0 || l.SystemID == s.SystemID
+		if l.Archived != nil && l.Archived.Timeline == s.Timeline && sameSystem {
+			archived = max(archived, l.Archived.To)
+		}
+	}
+	return written, archived
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing Debian packages that a make target needs. With CI=true, it also upgrades the installed
 # PostgreSQL to its latest minor release.
-# usage: scripts/install-deps.sh demo|test|bench|failover|clients|patroni|migration|frameworks|applications|regress|packages|release
+# usage: scripts/install-deps.sh demo|test|bench|failover|clients|patroni|migration|frameworks|applications|regress|restore|packages|release
 set -euo pipefail
 
 # Succeeds if PostgreSQL 15 or newer is installed with its tools, in a standard package location or in PATH.
@@ -47,9 +47,9 @@ need_newest_postgres() {
 }
 
 case ${1:-} in
-demo | test | bench | failover | clients | patroni | migration | frameworks | applications | regress | packages | release) ;;
+demo | test | bench | failover | clients | patroni | migration | frameworks | applications | regress | restore | packages | release) ;;
 *)
-	echo "usage: $0 demo|test|bench|failover|clients|patroni|migration|frameworks|applications|regress|packages|release" >&2
+	echo "usage: $0 demo|test|bench|failover|clients|patroni|migration|frameworks|applications|regress|restore|packages|release" >&2
 	exit 2
 	;;
 esac
@@ -90,6 +90,10 @@ test)
 	need "have pcp_node_info" pgpool2
 	need "have haproxy" haproxy
 	need "have chromium" chromium # to test the status page
+	;;
+restore)
+	need "have pgbackrest" pgbackrest
+	need "have barman" barman
 	;;
 clients)
 	need "have pgpool" pgpool2

@@ -41,15 +41,20 @@ To try another target, run the command again. It then deletes the restored files
 	try := add("try", r.Try, "Recover the restored files, and pause for an inspection",
 		`Replay the WAL up to the recovery target that your backup tool has set, or else to the end of the
 archive, and print the time of the last replayed commit. The server gets this host's configuration.
-It stays in recovery, archives nothing, and listens only on its socket, for "pgproxy server psql".`)
+It stays in recovery, archives nothing, and listens only on its socket, for "pgproxy server psql".
+
+The command refuses files that the backup tool has not finished. If the recovery lacks WAL of the
+cluster, it says how much, and names the first missing file.`)
 	try.Flags().Uint32Var(&r.Timeline, "timeline", 0, "recover along this timeline instead of the cluster's")
 	try.Flags().BoolVar(&r.Unlock, "unlock", false, "end the recovery of a paused attempt without accepting it, which releases its locks")
 	try.MarkFlagsMutuallyExclusive("timeline", "unlock")
 	accept := add("accept", r.Accept, "Make the recovered data the cluster's",
 		`Promote the recovered server to an unused timeline, and admit clients. The other servers are then
 rebuilt in place. This host keeps its old data, but the restore can no longer be canceled.`)
+	accept.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "accept an attempt that ends before archived WAL, or on another timeline than the cluster's")
 	cancel := add("cancel", r.Cancel, "Go back to the cluster as it was",
-		`Delete the restored files, put this host's old data back, and start the servers.`)
+		`Delete the restored files, put this host's old data back, and start the servers. End the backup tool
+first, because it would overwrite the old data.`)
 	cancel.Flags().BoolVar(&r.HostIsLost, "host-is-lost", false, "on another host: detach the server that was being restored, and continue with the others")
 	finish := add("finish", r.Finish, "Delete the data from before the restore",
 		`Delete the directories that this host has kept since the accepted restores.`)

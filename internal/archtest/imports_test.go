@@ -36,7 +36,7 @@ var imports = map[string]struct {
 	"internal/outcome":             {[]string{"internal/cluster"}, "it reaches servers only through functions that the caller supplies"},
 	"internal/patroni":             {[]string{"internal/cluster"}, "it only asks Patroni, and reports to the components that decide"},
 	"internal/public":              {[]string{"internal/cluster"}, "it only makes copies of the cluster state and the reports"},
-	"internal/pgwal": {[]string{"internal/cluster"}, "it only needs WAL positions and timeline histories"},
+	"internal/pgwal":               {[]string{"internal/cluster"}, "it only needs WAL positions and timeline histories"},
 	"internal/takeover":            {[]string{"internal/cluster"}, "its rules depend only on the cluster state and on what the caller has observed"},
 	"internal/keepalive":           {[]string{"internal/timing"}, "it only turns durations into server settings"},
 	"internal/loginlog":            {[]string{"internal/logthrottle"}, "it only needs the interval between two log lines"},

@@ -17,7 +17,7 @@ import (
 // These are the sizes of a WAL page and its headers in bytes (access/xlog_internal.h). They assume a
 // wal_block_size of 8192, which no PostgreSQL package changes.
 const (
-	PageSize        = 8192
+	PageSize       = 8192
 	PageHeader     = 24
 	LongPageHeader = 40 // header of the first page of a segment
 )

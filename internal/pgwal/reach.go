@@ -33,9 +33,9 @@ type Reach struct {
 func (r Recovery) ReachAt(replayed cluster.LSN) Reach {
 	last := replayed - 1
 	expected := TimelineOf(r.History, r.Timeline, last)
-	if _, found := r.page(r.fileTimeline(last), last); !found {
+	if !r.has(r.fileTimeline(last), last) {
 		for _, f := range slices.Backward(r.History) {
-			if _, found := r.page(f.Timeline, last); !found {
+			if !r.has(f.Timeline, last) {
 				continue
 			}
 			if fork, _ := cluster.LeftAt(r.History, f.Timeline); fork < replayed {
@@ -63,8 +63,8 @@ func (r Recovery) skipRecord(at cluster.LSN) cluster.LSN {
 
 // FirstAbsent returns the name of the first segment from a position on that is not in pg_wal.
 func (r Recovery) FirstAbsent(from cluster.LSN) string {
-	for at := from - from%cluster.LSN(r.Segment); ; at += cluster.LSN(r.Segment) {
-		if _, found := r.page(r.fileTimeline(at), at); !found {
+	for at := from; ; at += cluster.LSN(r.Segment) {
+		if !r.has(r.fileTimeline(at), at) {
 			return r.File(at)
 		}
 	}
@@ -78,6 +78,13 @@ func (r Recovery) File(at cluster.LSN) string {
 // fileTimeline returns the timeline in the name of that segment. The segment with a fork belongs to the new timeline.
 func (r Recovery) fileTimeline(at cluster.LSN) uint32 {
 	return TimelineOf(r.History, r.Timeline, at|cluster.LSN(r.Segment-1))
+}
+
+// has reports whether pg_wal has a timeline's segment for a position. It reads the first page, because those after a
+// switch to the next segment are empty.
+func (r Recovery) has(timeline uint32, at cluster.LSN) bool {
+	_, found := r.page(timeline, at-at%cluster.LSN(r.Segment))
+	return found
 }
 
 // page reads the header of the page that contains a position, and returns how many bytes of the previous page's record

@@ -15,7 +15,7 @@ func TestReachAt(t *testing.T) {
 	type segment struct {
 		timeline      uint32
 		number, holds uint64 // A recycled segment holds the pages of another number.
-		left          uint32 // in the header of each page
+		left          uint32 // in the header of each page; 0 for a switch on the first page
 	}
 	const fork = 5*size + 100
 	for _, tt := range []struct {
@@ -37,7 +37,7 @@ func TestReachAt(t *testing.T) {
 		r := Recovery{DataDir: t.TempDir(), Segment: size, Timeline: 3, History: []cluster.Fork{{Timeline: 1, End: fork}}}
 		for _, f := range tt.files {
 			content, path := make([]byte, size), filepath.Join(r.DataDir, "pg_wal", FileName(f.timeline, f.number, size))
-			for at := uint64(0); at < size; at += PageSize {
+			for at := uint64(0); at == 0 || at < size && f.left > 0; at += PageSize {
 				binary.NativeEndian.PutUint64(content[at+8:], f.holds*size+at)
 				binary.NativeEndian.PutUint32(content[at+16:], f.left)
 			}

@@ -79,7 +79,8 @@ func (l *life) restore() {
 	if l.has("pgbackrest") {
 		l.sh(host, confirmed(1)+"; as_owner pgbackrest --stanza=main restore --target-timeline=current --recovery-option='restore_command="+
 			`test %f != '$(ls /nfs/pgbackrest/archive/main/*/*/ | grep -E '^\w{24}-' | sort | tail -n 1 | cut -c -24)' && pgbackrest --stanza=main archive-get %f %p'`)
-		l.mustSay(host, p.step(3), "the archive has a gap")
+		l.mustSay(host, p.step(3), "the first missing or damaged file is")
+		l.mustSay(host, "! "+confirmed(4), "add --accept-loss")
 	}
 	attempt(right, l.want.changes)
 	l.sh(host, confirmed(4)+"; "+confirmed(4))
@@ -189,7 +190,7 @@ func TestMajorBackupFromBefore(t *testing.T) {
 	l.do("major-upgrade", (*life).majorUpgrade)
 	l.do("finish", (*life).finish)
 
-	byHand, back := readProcedure(t, "backups.md", "Recovery by hand"), readProcedure(t, "backups.md", "A backup from before a major upgrade")
+	byHand, back := readProcedure(t, "backups.md", "Recovery by hand"), readProcedure(t, "recovery-by-hand.md", "A backup from before a major upgrade")
 	restore := strings.TrimSpace(byHand.step(3, exampleTarget, target)) + " " + back.step(5, "20261222-020000F", label)
 	l.sh("h1", "pgproxy restore begin --yes; "+restore)
 	for _, command := range []string{"restore try", "server start"} {

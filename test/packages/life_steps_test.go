@@ -133,7 +133,7 @@ func (l *life) recover() {
 	}
 	if l.hasRebuildCommand() {
 		l.onEach("has a clean status", l.checkStatus)
-		p := readProcedure(l.t, "backup-tools.md", "Delta restore by hand")
+		p := readProcedure(l.t, "recovery-by-hand.md", "Delta restore of a standby")
 		l.sh(name, p.step(1, "h3", name)+p.step(2)+p.step(3, "h3", name))
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -101,6 +102,9 @@ func (o Owner) groups(ctx context.Context) (ids []uint32) {
 // execute runs a command and returns its output without surrounding white space. An error includes the command's
 // standard error, but not its arguments or input.
 func execute(cmd *exec.Cmd) (string, error) {
+	// The command is killed when the thread ends that has started it, so Owner.As must not take that thread meanwhile.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()

@@ -120,6 +120,8 @@ func (h linkedHost) checkSteps(t *testing.T) {
 	r := &Restore{server: h.LocalServer, Dialog: Dialog{Stdout: io.Discard}}
 	places, err := h.findPlaces(ctx)
 	after("restore begin", err, r.save(), r.writeDataFile(triedFile, ""))
+	r.record.Places, r.quietPeriod = places, 1
+	after("restore try", h.unarchived(), r.checkNoWriter(ctx), r.checkFinished(ctx))
 	for _, p := range places {
 		after("moving "+p.Dir, p.create(ctx, h.Owner), r.oldEntries(p), removeAsides(ctx, h.Owner, []place{p}))
 	}

@@ -7,10 +7,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -23,12 +21,16 @@ type Restore struct {
 	Timeline   uint32 // the timeline to follow, or 0 for the default
 	HostIsLost bool
 	Unlock     bool
+	AcceptLoss bool
 
 	server   LocalServer
-	member   *pcp.Client
+	ask      func(ctx context.Context, step string) (pcp.RestoreState, error) // sends a step to the local member
 	cluster  pcp.RestoreState
 	record   restoreRecord
 	accepted bool // true if the last restore has ended with its acceptance
+
+	endedSenders           []int
+	quietPeriod, stallWait time.Duration // replace the constants of the same names in tests
 }
 
 // A restoreRecord is what a host stores about its restores.
@@ -37,7 +39,12 @@ type restoreRecord struct {
 	// Aside is true if Places contain none of the old data, and false if they contain nothing else.
 	Aside bool `json:"aside"`
 	// Promoted is true from just before the promotion of the attempt.
-	Promoted bool `json:"promoted"`
+	Promoted bool     `json:"promoted"`
+	WAL      knownWAL `json:"wal"`
+	// Verdict describes the attempt as it was before its promotion.
+	Verdict verdict `json:"verdict,omitzero"`
+	// Next is the command that continues the restore. The agent reports it for pgproxy status.
+	Next string `json:"next,omitempty"`
 	// Kept holds the places of earlier restores whose old data has not been deleted.
 	Kept []place `json:"kept"`
 }
@@ -56,12 +63,21 @@ func (r *Restore) Do(ctx context.Context, step func(context.Context) error) erro
 	if err := r.server.checkVolumes(); err != nil && !r.HostIsLost {
 		return err
 	}
-	if r.member, err = LocalMember(); err != nil {
+	local, err := LocalMember()
+	if err != nil {
 		return err
 	}
-	defer r.member.Close()
-	r.member = r.member.Cluster(pcp.MainCluster)
-	if r.cluster, err = r.member.Restore(ctx, "show"); err != nil {
+	defer local.Close()
+	r.ask = local.Cluster(pcp.MainCluster).Restore
+	if err := r.load(ctx); err != nil {
+		return err
+	}
+	return step(ctx)
+}
+
+// load reads the state of the restore from the cluster and from this host's record.
+func (r *Restore) load(ctx context.Context) (err error) {
+	if r.cluster, err = r.ask(ctx, "show"); err != nil {
 		return fmt.Errorf("%w\nFollow the advice of pgproxy status. If you cannot repair that, see \"Recovery by hand\" in backups.md", err)
 	}
 	if err := r.server.readRecord(restoreFile, &r.record); err != nil {
@@ -78,7 +94,7 @@ func (r *Restore) Do(ctx context.Context, step func(context.Context) error) erro
 	case len(r.record.Places) == 0:
 		return fmt.Errorf(`%s is lost, so it is unknown which files are the old data; see "Recovery by hand" in backups.md`, r.server.agentFile(restoreFile))
 	}
-	return step(ctx)
+	return nil
 }
 
 // oldEntries returns the number of entries that have been moved aside from p.
@@ -92,10 +108,16 @@ func (r *Restore) save() error {
 	return r.server.Owner.writeFile(r.server.agentFile(restoreFile), text, 0o600)
 }
 
+// continueWith saves the record, with the command that continues the restore.
+func (r *Restore) continueWith(next string) error {
+	r.record.Next = next
+	return r.save()
+}
+
 // propose records a step in the cluster state.
 func (r *Restore) propose(ctx context.Context, step string) error {
 	return Await(ctx, proposalWait, func(ctx context.Context) (err error) {
-		r.cluster, err = r.member.Restore(ctx, step)
+		r.cluster, err = r.ask(ctx, step)
 		return err
 	})
 }
@@ -123,15 +145,17 @@ func (r *Restore) each(places []place, f func(place) error) error {
 
 // Begin leaves the cluster stopped and this host's directories empty.
 func (r *Restore) Begin(ctx context.Context) (err error) {
-	const next = "Restore the files with your backup tool, and then run pgproxy restore try. To go back, run pgproxy restore cancel."
+	next := fmt.Sprintf("Restore the backup into %s, as the user %s.%s\nWhen the tool has finished, run pgproxy restore try. To go back, run pgproxy restore cancel.",
+		r.server.DataDirectory, r.server.User, r.toolOptions())
 	if r.record.Aside {
-		return r.run(ctx, "pgproxy will make room for another attempt.", next, r.discard())
+		return r.run(ctx, "pgproxy will make room for another attempt.", next, r.discard("begin"))
 	}
 	var steps []Step
 	if r.cluster.Node == "" {
 		if r.cluster.Refusal != "" {
 			return errors.New(r.cluster.Refusal)
 		}
+		r.record = restoreRecord{Kept: r.record.Kept}
 		if r.record.Places, err = r.server.findPlaces(ctx); err != nil {
 			return err
 		}
@@ -142,16 +166,21 @@ func (r *Restore) Begin(ctx context.Context) (err error) {
 	}
 	return r.run(ctx, "pgproxy will stop the cluster for a restore.", next, append(steps,
 		Step{Title: "Stop this server, which archives its remaining WAL", Do: r.stopOldServer},
-		Step{Title: "Move its data aside, to these directories", Details: asides(r.record.Places), Do: func(ctx context.Context) error {
-			if err := r.each(r.record.Places, func(p place) error { return moveEntries(ctx, r.server.Owner, p.Dir, p.aside(), p.Prefix) }); err != nil {
-				return err
-			}
-			for i, p := range r.record.Places {
-				r.record.Places[i].Moved = r.oldEntries(p)
-			}
-			r.record.Aside = true
-			return r.save()
-		}})...)
+		Step{Title: "Move its data aside, to these directories", Details: asides(r.record.Places), Do: r.moveAside})...)
+}
+
+func (r *Restore) moveAside(ctx context.Context) error {
+	if err := r.checkNoWriter(ctx); err != nil {
+		return err
+	}
+	if err := r.each(r.record.Places, func(p place) error { return moveEntries(ctx, r.server.Owner, p.Dir, p.aside(), p.Prefix) }); err != nil {
+		return err
+	}
+	for i, p := range r.record.Places {
+		r.record.Places[i].Moved = r.oldEntries(p)
+	}
+	r.record.Aside = true
+	return r.continueWith("try")
 }
 
 func (r *Restore) takeOutOfUse(ctx context.Context) error {
@@ -160,31 +189,47 @@ func (r *Restore) takeOutOfUse(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := r.save(); err != nil {
+	r.learnWAL()
+	if err := r.continueWith("begin"); err != nil {
 		return err
 	}
 	return r.propose(ctx, "begin")
 }
 
-// discard returns the step that deletes an attempt.
-func (r *Restore) discard() Step {
+// discard returns the step that deletes an attempt, for the given command.
+func (r *Restore) discard(command string) Step {
 	return Step{Title: "Stop this server, and delete the restored files", Do: func(ctx context.Context) error {
 		if err := r.each(r.record.Places, place.checkAside); err != nil {
 			return err
+		}
+		// A running attempt writes too, but may be stopped only after the proposal.
+		running := r.server.Running(ctx)
+		if !running {
+			if err := r.checkNoWriter(ctx); err != nil {
+				return err
+			}
 		}
 		if err := r.propose(ctx, "discard"); err != nil {
 			return err
 		}
 		r.record.Promoted = false
-		if err := errors.Join(r.save(), r.server.stopCompletely(ctx)); err != nil {
+		if err := errors.Join(r.continueWith(command), r.server.stopCompletely(ctx)); err != nil {
 			return err
+		}
+		if running {
+			if err := r.checkNoWriter(ctx); err != nil {
+				return err
+			}
 		}
 		for _, link := range r.server.Owner.glob(r.server.DataDirectory, "pg_tblspc/*") {
 			if dir := resolved(link); !covers(r.record.Places, dir) {
 				r.Printf("warning: only the backup has the tablespace in %s, so you must delete its files yourself\n", dir)
 			}
 		}
-		return r.each(r.record.Places, place.empty)
+		if err := r.each(r.record.Places, place.empty); err != nil {
+			return err
+		}
+		return r.continueWith("try")
 	}}
 }
 
@@ -202,9 +247,13 @@ func (r *Restore) Accept(ctx context.Context) error {
 	if err := r.checkTried(ctx); err != nil {
 		return err
 	}
+	v := r.record.Verdict
+	if v.Avoidable && !r.AcceptLoss {
+		return fmt.Errorf("%s%s\nTo keep the attempt as it is, add --accept-loss", v.Lacks, r.remedy(v))
+	}
+	r.warn(v)
 	promote := Step{Title: "Promote the recovered server to an unused timeline", Do: r.promote}
 	if !r.record.Promoted {
-		r.warnIfShort(ctx)
 		promote.Details = []string{r.server.lastCommit(ctx)}
 	}
 	commit := Step{Title: "Make it the primary, and rebuild the other servers in place", Do: func(ctx context.Context) error { return r.propose(ctx, "accept") }}
@@ -220,7 +269,7 @@ func (r *Restore) Accept(ctx context.Context) error {
 func (r *Restore) awaitPrimary() Step {
 	return Step{Title: "Wait for the primary", Do: func(ctx context.Context) error {
 		return Await(ctx, serviceTimeout, func(ctx context.Context) error {
-			now, err := r.member.Restore(ctx, "show")
+			now, err := r.ask(ctx, "show")
 			if err == nil && !now.Up {
 				err = errors.New("the restore has ended, but no primary is up yet; see pgproxy status")
 			}
@@ -244,14 +293,19 @@ func (r *Restore) Cancel(ctx context.Context) error {
 			Title: "Detach " + r.cluster.Node + ", and mark it to be rebuilt", Do: func(ctx context.Context) error { return r.propose(ctx, "abandon") },
 		})
 	case r.record.Aside:
-		steps = append(steps, r.discard())
+		steps = append(steps, r.discard("cancel"))
+	case !r.server.Running(ctx):
+		steps = append(steps, Step{Title: "Check that no other process writes to the server's directories", Do: r.checkNoWriter})
 	}
-	return r.run(ctx, heading, next, append(steps, Step{Title: "Put the old data back, and start the servers", Do: r.putBack})...)
+	return r.run(ctx, heading, next, append(steps, Step{Title: "Put the old data back, and start the servers", Do: r.putBack, Details: []string{
+		"WARNING: make sure that your backup tool has ended, because it would overwrite the old data",
+		"pgproxy looks for it, but can miss one that is idle or runs on another host",
+	}})...)
 }
 
 func (r *Restore) putBack(ctx context.Context) error {
 	r.record.Aside = false
-	if err := r.save(); err != nil {
+	if err := r.continueWith("cancel"); err != nil {
 		return err
 	}
 	if err := r.each(r.record.Places, func(p place) error { return moveEntries(ctx, r.server.Owner, p.aside(), p.Dir, p.Prefix) }); err != nil {
@@ -285,44 +339,4 @@ func (r *Restore) Finish(ctx context.Context) error {
 			r.record = restoreRecord{}
 			return r.save()
 		}})
-}
-
-// stopOldServer shuts the server down, and says which WAL the archive lacks. A primary archives its last segment
-// during a fast shutdown.
-func (r *Restore) stopOldServer(ctx context.Context) error {
-	s := r.server
-	waiting := func() []string { return s.Owner.glob(s.DataDirectory, "pg_wal/archive_status/*.ready") }
-	for mode := "fast"; s.Running(ctx); {
-		before := waiting()
-		_, err := s.Program(ctx, "pg_ctl", "stop", "-D", s.DataDirectory, "-m", mode, "-t", "30")
-		if err == nil {
-			break
-		} else if ctx.Err() != nil || mode != "fast" {
-			return err
-		}
-		r.Printf("      waiting: PostgreSQL is shutting down, and has %d WAL files to archive\n", len(waiting()))
-		if s.control(ctx, controlState) != "shutting down" && slices.Equal(before, waiting()) {
-			mode = "immediate" // The archiver hangs.
-		}
-	}
-	if err := s.stopCompletely(ctx); err != nil {
-		return err
-	}
-	settings, _ := s.settings() // The data directory may be lost.
-	name := func(path string) string { return strings.TrimSuffix(filepath.Base(path), ".ready") }
-	left := waiting()
-	if len(left) > 0 {
-		r.Printf("warning: the archive lacks %d WAL files, from %s to %s\n", len(left), name(left[0]), name(left[len(left)-1]))
-	}
-	switch {
-	case r.cluster.Primary != r.cluster.Node || s.control(ctx, controlState) != "shut down":
-		r.Printf("warning: %s is not known to have shut down in order, so the archive may lack its last WAL\n", r.cluster.Primary)
-	case !pgconf.Archives(settings):
-		r.Printf("warning: the server does not archive its WAL\n")
-	case len(left) == 0:
-		r.Printf("      the server has archived all its WAL\n")
-		return nil
-	}
-	r.Printf("If your target needs that WAL, see \"Missing WAL\" in backups.md.\n")
-	return nil
 }

@@ -8,31 +8,19 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
-// attemptOptions keep clients and the archive away from an attempt, and make its log readable for checkPaused. With an
-// empty archive_command, the server keeps its WAL for the next start.
-const attemptOptions = " -c listen_addresses= -c archive_command= -c archive_cleanup_command= -c primary_conninfo= -c hot_standby=on" +
-	" -c recovery_min_apply_delay=0 -c max_logical_replication_workers=0 -c default_transaction_read_only=on -c lock_timeout=5s" +
-	" -c logging_collector=off -c log_destination=stderr -c log_min_messages=warning -c log_error_verbosity=default -c lc_messages=C"
-
-var (
-	recoveryTarget = regexp.MustCompile(`^recovery_target(_(time|name|xid|lsn))?$`)
-	// lowerLimit matches PostgreSQL's message about a limit that was higher when the WAL was written.
-	lowerLimit = regexp.MustCompile(`(\w+) = \d+ is a lower setting than on the \w+ server.* its value was (\d+)`)
-	stoppedAt  = regexp.MustCompile(`recovery stopping .*`)
-)
+var errNotAside = errors.New("this host's data has not been moved aside; run pgproxy restore begin")
 
 // checkRestored returns an error unless the data directory has a backup of this cluster.
 func (r *Restore) checkRestored(ctx context.Context) error {
 	if !r.record.Aside {
-		return errors.New("this host's data has not been moved aside; run pgproxy restore begin")
+		return errNotAside
 	}
 	if err := r.server.checkVersion(); err != nil {
 		return err
@@ -50,36 +38,64 @@ func (r *Restore) checkRestored(ctx context.Context) error {
 // Try recovers the restored files, and leaves the server paused.
 func (r *Restore) Try(ctx context.Context) error {
 	s := r.server
-	if err := r.checkRestored(ctx); err != nil {
-		return err
-	}
-	if r.Unlock {
+	switch {
+	case !r.record.Aside:
+		return errNotAside
+	case r.Unlock:
 		return r.unlock(ctx)
-	}
-	if r.record.Promoted || exists(s.dataFile(triedFile)) && !s.recovers() {
+	case r.record.Promoted || exists(s.dataFile(triedFile)) && !s.recovers():
 		return errors.New("this attempt has been promoted; inspect it with pgproxy restore try --unlock, or start again with pgproxy restore begin")
 	}
-	if err := s.stopCompletely(ctx); err != nil {
+	if err := r.prepareAttempt(ctx); err != nil {
 		return err
 	}
-	if err := r.each(r.record.Places, func(p place) error { return r.linkWAL(ctx, p) }); err != nil {
-		return err
+	var v verdict
+	err := r.startAttempt(ctx, r.checkPaused)
+	if err == nil {
+		v, err = r.judge(ctx)
 	}
-	if err := s.Owner.As(func() error { return r.configureAttempt(ctx) }); err != nil {
-		return err
-	}
-	if err := r.startAttempt(ctx, r.checkPaused); err != nil {
+	if err != nil {
 		return fmt.Errorf("%w\nTo try another target or backup, run pgproxy restore begin", err)
 	}
-	r.warnIfShort(ctx)
-	r.Printf("%s\n%s\n\nInspect the data with pgproxy server psql. Then run one of these commands:\n"+
-		"  pgproxy restore accept   to keep it\n  pgproxy restore begin    to try another target\n  pgproxy restore cancel   to go back\n",
-		cmp.Or(stoppedAt.FindString(r.attemptLog()), "no recovery target is set, so the server has replayed all WAL that it could fetch"), s.lastCommit(ctx))
+	if err := r.continueWith("accept"); err != nil {
+		return err
+	}
+	r.Printf("%s\n%s\n", cmp.Or(stoppedAt.FindString(r.attemptLog()), "no recovery target is set, so the server has replayed all WAL that it could fetch"), s.lastCommit(ctx))
+	r.warn(v)
+	keep := "to keep it"
+	if v.Avoidable {
+		keep += " despite the warning, with --accept-loss"
+	}
+	r.Printf("\nInspect the data with pgproxy server psql. Then run one of these commands:\n"+
+		"  pgproxy restore accept   %s\n  pgproxy restore begin    to try another target\n  pgproxy restore cancel   to go back\n", keep)
 	locked, err := s.SQL(ctx, "postgres", "SELECT 1 FROM pg_locks WHERE mode = 'AccessExclusiveLock' LIMIT 1")
 	if locked != "" {
 		r.Printf("\nA transaction that commits after the target, such as a DROP TABLE, still locks its tables.\nTo read them, run pgproxy restore try --unlock.\n")
 	}
 	return err
+}
+
+// prepareAttempt stops an earlier run, checks the restored files, and configures them for the recovery.
+func (r *Restore) prepareAttempt(ctx context.Context) error {
+	s := r.server
+	if err := errors.Join(r.continueWith("try"), s.stopCompletely(ctx)); err != nil {
+		return err
+	}
+	if err := r.checkNoWriter(ctx); err != nil {
+		return err
+	}
+	if err := r.checkRestored(ctx); err != nil {
+		return err
+	}
+	if !exists(s.dataFile(triedFile)) {
+		if err := r.checkFinished(ctx); err != nil {
+			return fmt.Errorf("the backup tool has not finished: %w\nRun pgproxy restore begin, and restore the backup again", err)
+		}
+	}
+	if err := r.each(r.record.Places, func(p place) error { return r.linkWAL(ctx, p) }); err != nil {
+		return err
+	}
+	return s.Owner.As(func() error { return r.configureAttempt(ctx) })
 }
 
 // unlock promotes the attempt without accepting it. A recovery stops just before a commit, so it has replayed the locks
@@ -98,28 +114,21 @@ func (r *Restore) unlock(ctx context.Context) error {
 	return nil
 }
 
-// checkTried returns an error unless the attempt may be promoted.
-func (r *Restore) checkTried(ctx context.Context) error {
-	if err := r.checkPaused(ctx); err != nil && !r.record.Promoted {
-		return fmt.Errorf("no attempt is paused at its target, so run pgproxy restore try first: %w", err)
+// checkTried returns an error unless the attempt may be promoted, and puts its verdict into the record.
+func (r *Restore) checkTried(ctx context.Context) (err error) {
+	if r.record.Promoted {
+		return nil
 	}
-	return nil
-}
-
-// warnIfShort warns if an attempt without a target ends well before the old data. To PostgreSQL, a gap in the archive
-// looks like its end. The shutdown checkpoint begins a segment that is not archived, so one segment is tolerated.
-func (r *Restore) warnIfShort(ctx context.Context) {
-	out, _ := r.server.Program(ctx, "pg_controldata", "-D", r.record.Places[0].aside()) // The old data may be lost.
-	end, err := cluster.ParseLSN(field(out, "Latest checkpoint location"))
-	if err != nil || stoppedAt.MatchString(r.attemptLog()) {
-		return
+	// An attempt that something else has started lacks attemptOptions.
+	if own, _ := r.server.SQL(ctx, "postgres", "SELECT source FROM pg_settings WHERE name = 'wal_retrieve_retry_interval'"); own != "command line" {
+		return errors.New("no attempt is running, so run pgproxy restore try first")
 	}
-	if short, err := r.server.SQL(ctx, "postgres", fmt.Sprintf(`SELECT pg_size_pretty(d) FROM pg_wal_lsn_diff('%s', pg_last_wal_replay_lsn()) d
-		WHERE d > pg_size_bytes(current_setting('wal_segment_size'))`, end)); err != nil {
-		r.Printf("warning: could not compare the recovered WAL with that of the old data: %v\n", err)
-	} else if short != "" {
-		r.Printf("WARNING: the recovery ends %s of WAL before the old data; the archive has a gap, is unreachable, or is not in use\n", short)
+	// A reload makes the server ask for WAL once more.
+	if err := r.server.awaitRunning(ctx, forever, r.checkPaused); err != nil {
+		return fmt.Errorf("the attempt is %w; run pgproxy restore try", err)
 	}
+	r.record.Verdict, err = r.judge(ctx)
+	return err
 }
 
 // triedFile marks a data directory that has the configuration of an attempt.
@@ -146,18 +155,16 @@ func (r *Restore) configureAttempt(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Without a target, only a standby remains in recovery at the end of the WAL.
-	signal, other := "standby.signal", "recovery.signal"
 	for name, value := range recovery {
 		if value == "" || name != "restore_command" && name != "recovery_end_command" && !strings.HasPrefix(name, "recovery_target") {
 			delete(recovery, name)
-		} else if recoveryTarget.MatchString(name) {
-			signal, other = "recovery.signal", "standby.signal"
 		}
 	}
 	recovery["recovery_target_action"] = "pause" // This also holds if another program starts the server.
 	if r.Timeline != 0 || !namesTimeline(recovery) {
 		recovery[targetTimeline] = s.timelineValue(cmp.Or(r.Timeline, r.cluster.Timeline))
+	} else if named, err := strconv.ParseUint(recovery[targetTimeline], 0, 32); err == nil {
+		recovery[targetTimeline] = s.timelineValue(uint32(named))
 	}
 	r.Printf("recovering along timeline %s; the cluster was on timeline %d\n", cmp.Or(s.timelineNumber(recovery[targetTimeline]), "current"), r.cluster.Timeline)
 	if err := r.writeAutoConf(recovery); err != nil {
@@ -172,10 +179,11 @@ func (r *Restore) configureAttempt(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
-	if err := r.writeDataFile(signal, ""); err != nil {
+	// Only a standby remains in recovery at the end of the WAL, where it can tell how far it has come.
+	if err := r.writeDataFile("standby.signal", ""); err != nil {
 		return err
 	}
-	return errors.Join(ignoreMissing(os.Remove(s.dataFile(other))), r.writeDataFile(triedFile, ""))
+	return errors.Join(ignoreMissing(os.Remove(s.dataFile("recovery.signal"))), r.writeDataFile(triedFile, ""))
 }
 
 // writeAutoConf writes the postgresql.auto.conf that the host had before the restore, with the given recovery settings
@@ -206,66 +214,6 @@ func (r *Restore) writeDataFile(name, text string) error {
 	return r.server.Owner.writeFile(r.server.dataFile(name), []byte(text), dir.Mode()&0o640)
 }
 
-func (r *Restore) attemptLog() string { return r.server.readLog(r.server.agentFile(attemptLogFile), 0) }
-
-// startAttempt starts the server, and waits until reached returns nil. It raises each limit that the WAL needs.
-func (r *Restore) startAttempt(ctx context.Context, reached func(context.Context) error) error {
-	s, log := r.server, r.server.agentFile(attemptLogFile)
-	if err := s.readUsualStart(); err != nil {
-		return err
-	}
-	options := s.startOptions(ctx) + attemptOptions
-	if s.Version >= 15 {
-		options += " -c archive_library="
-	}
-	for {
-		if err := errors.Join(s.stopCompletely(ctx), s.Owner.writeFile(log, nil, 0o600)); err != nil {
-			return err
-		}
-		if err := s.launch(ctx, options, log); err != nil {
-			return err
-		}
-		err := s.awaitRunning(ctx, forever, func(ctx context.Context) error {
-			if lowerLimit.MatchString(r.attemptLog()) {
-				return nil
-			}
-			return reached(ctx)
-		})
-		limit := lowerLimit.FindStringSubmatch(r.attemptLog())
-		switch {
-		case limit != nil:
-			r.Printf("restarting with %s = %s, which the WAL needs\n", limit[1], limit[2])
-			options += " -c " + limit[1] + "=" + limit[2]
-		case err != nil:
-			return fmt.Errorf("PostgreSQL is %w; see %s%s", err, log, serverErrors(r.attemptLog()))
-		default:
-			return nil
-		}
-	}
-}
-
-// checkPaused returns an error unless the attempt has reached its target, or has no target and finds no further WAL.
-func (r *Restore) checkPaused(ctx context.Context) error {
-	event, err := r.server.SQL(ctx, "postgres", `SELECT CASE WHEN NOT pg_is_in_recovery() THEN 'promoted'
-		ELSE (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup') END`)
-	switch {
-	case err != nil:
-		return fmt.Errorf("the server accepts no connections; its log is %s", r.server.agentFile(attemptLogFile))
-	case event == "promoted":
-		return fmt.Errorf("%w: it has ended the recovery without a pause", errGaveUp)
-	case event == "RecoveryRetrieveRetryInterval", event == "RecoveryPause" && stoppedAt.MatchString(r.attemptLog()):
-		return nil
-	}
-	return errors.New(r.server.lastCommit(ctx))
-}
-
-func (r *Restore) checkPausedOrPromoted(ctx context.Context) error {
-	if err := r.checkPaused(ctx); !errors.Is(err, errGaveUp) {
-		return err
-	}
-	return nil
-}
-
 // promote leaves the attempt shut down as a primary, with the host's own settings.
 func (r *Restore) promote(ctx context.Context) error {
 	s := r.server
@@ -275,7 +223,7 @@ func (r *Restore) promote(ctx context.Context) error {
 		}
 	}
 	r.record.Promoted = true
-	err := r.save()
+	err := r.continueWith("accept")
 	// PostgreSQL takes the next number without a history file in the archive or in pg_wal. Empty files reserve the
 	// numbers that the archive may lack.
 	for timeline := uint32(2); err == nil && timeline <= r.cluster.Taken; timeline++ {

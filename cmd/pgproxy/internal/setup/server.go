@@ -120,7 +120,6 @@ func (s *Server) checkPrograms() (err error) {
 	return err
 }
 
-
 // Stop shuts the server down if it is running.
 func (s *Server) Stop(ctx context.Context) error {
 	return during(ctx, "PostgreSQL is shutting down", func() error { return s.stop(ctx) })

@@ -284,4 +284,6 @@ func (s *Server) fileSetting(name string) string {
 func readText(path string) string { return controller(path).readText(path) }
 
 // glob is like Owner.glob for a pattern that root has named.
-func glob(root, pattern string) []string { return controller(filepath.Join(root, pattern)).glob(root, pattern) }
+func glob(root, pattern string) []string {
+	return controller(filepath.Join(root, pattern)).glob(root, pattern)
+}

@@ -17,8 +17,12 @@ const targetTimeline = "recovery_target_timeline"
 
 // These are labels in the output of pg_controldata.
 const (
-	controlState  = "Database cluster state"
-	controlSystem = "Database system identifier"
+	controlState      = "Database cluster state"
+	controlSystem     = "Database system identifier"
+	controlCheckpoint = "Latest checkpoint location"
+	controlRedo       = "Latest checkpoint's REDO location"
+	controlTimeline   = "Latest checkpoint's TimeLineID"
+	controlSegment    = "Bytes per WAL segment"
 )
 
 func (s *Server) dataFile(name string) string { return filepath.Join(s.DataDirectory, name) }
@@ -55,7 +59,7 @@ func (s *Server) checkVersion() error {
 	case "":
 		return fmt.Errorf("%s has no database cluster", s.DataDirectory)
 	default:
-		return fmt.Errorf(`%s has data of PostgreSQL %.4s, but this host runs PostgreSQL %d; see "A backup from before a major upgrade" in backups.md`,
+		return fmt.Errorf(`%s has data of PostgreSQL %.4s, but this host runs PostgreSQL %d; see "A backup from before a major upgrade" in recovery-by-hand.md`,
 			s.DataDirectory, version, s.Version)
 	}
 }
@@ -86,10 +90,7 @@ func (s *Server) timelineValue(timeline uint32) string {
 // chooseTimeline makes a restored backup follow the last timeline that the agent has seen archived, unless the operator
 // has chosen one. PostgreSQL would follow the newest in the archive, which an earlier attempt may have written.
 func (l LocalServer) chooseTimeline(ctx context.Context, out io.Writer) error {
-	var last struct {
-		SystemID uint64 `json:"system_id"`
-		Timeline uint32 `json:"timeline"`
-	}
+	var last archivePosition
 	settings, err := l.settings()
 	if err = errors.Join(err, l.readRecord(positionFile, &last)); err != nil || namesTimeline(settings) {
 		return err

@@ -44,8 +44,8 @@ func addOwnUnits(all []*Server, root string, pgdata func(unit string) string) []
 			all[i].otherUnits = append(all[i].otherUnits, unit)
 		} else {
 			all = append(all, &Server{
-DataDirectory: data, ConfigFile: config, BinDirectory: filepath.Join(root, command[1]), Unit: unit, namedByRoot: data == filepath.Dir(config),
-})
+				DataDirectory: data, ConfigFile: config, BinDirectory: filepath.Join(root, command[1]), Unit: unit, namedByRoot: data == filepath.Dir(config),
+			})
 		}
 	}
 	return all

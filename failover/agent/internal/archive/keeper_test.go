@@ -54,8 +54,8 @@ func TestCovers(t *testing.T) {
 		pgwal.FileName(2, 6, segment):              true,
 		pgwal.FileName(2, 7, segment):              false,
 		pgwal.FileName(3, 6, segment):              false,
-		"00000002.history":                              true,
-		"00000003.history":                              false,
+		"00000002.history":                         true,
+		"00000003.history":                         false,
 		pgwal.FileName(1, 5, segment) + ".partial": true,
 		pgwal.FileName(2, 5, segment) + ".partial": false,
 	} {

@@ -150,7 +150,6 @@ func ProcessesIn(dir string) string {
 	return strings.Join(all, ", ")
 }
 
-
 // ReadLockFile is like pgproc.ReadLockFile, but a missing file counts as empty.
 func ReadLockFile(path string) (pgproc.LockFile, error) {
 	lock, err := pgproc.ReadLockFile(path)

@@ -11,7 +11,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwal"
 )
 
-
 // RecordEnd returns the WAL position just after a record. Like PostgreSQL, it aligns the length to 8 bytes
 // and adds the headers of the pages that the record continues on.
 func RecordEnd(start cluster.LSN, length uint32, segment uint64) cluster.LSN {
@@ -30,7 +29,6 @@ func RecordEnd(start cluster.LSN, length uint32, segment uint64) cluster.LSN {
 		}
 	}
 }
-
 
 // WALFile is the parsed name of a file in pg_wal.
 type WALFile struct {
@@ -92,6 +90,3 @@ func TimelineAt(dataDir string, end cluster.LSN, segment uint64) (uint32, error)
 	}
 	return newest, nil
 }
-
-
-
