@@ -96,6 +96,13 @@ groups:
         annotations:
           summary: "{{ $labels.member }} cannot reach a Patroni, or finds no leader"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#patroni
+      - alert: PgproxyRecoverySignal
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="recovery_signal"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A backup tool may have overwritten the files of the primary {{ $labels.backend }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#recovery_signal
       - alert: PgproxySplitBrain
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="split_brain"}) == 1
         for: 1m

@@ -47,6 +47,8 @@ type inspection struct {
 	connected   bool // true if the standby's WAL receiver has connected, even just now
 
 	onlyInPlace    string // see cluster.Local.OnlyInPlace
+	restoreNext    string // see cluster.Local.RestoreNext
+	signalFile     string // see cluster.Local.SignalFile
 	postmaster     cluster.Postmaster
 	dataDirCreated time.Time // change time of PG_VERSION, the first file of a data directory
 	binaryStamp    string    // identifies the postgres binary; changes when PostgreSQL is updated
@@ -161,8 +163,25 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	if s.SystemID != 0 && s.SystemID != a.deps.State().SystemID {
 		s.Unused = pgdata.CheckUnused(dir) == nil
 	}
+	a.inspectRestore(dir, &s)
 	s.err = errors.Join(s.err, s.filesErr)
 	return s
+}
+
+// inspectRestore looks for the files of pgproxy restore and of backup tools. It must follow the query, because a server
+// has its signal file until the end of its promotion.
+func (a *Agent) inspectRestore(dir string, s *inspection) {
+	for _, name := range []string{"standby.signal", "recovery.signal"} {
+		if s.State == cluster.ServerPrimary && disk.Exists(filepath.Join(dir, name)) {
+			s.signalFile = name
+		}
+	}
+	if a.deps.State().Restoring(a.deps.Backend) {
+		// The command itself reports a record that it cannot read.
+		if record, _ := disk.ReadJSON[struct{ Next string }](a.server.StateFile("restore.json")); record != nil {
+			s.restoreNext = record.Next
+		}
+	}
 }
 
 // inspectSettings inspects a standby that refuses logins, using its configuration files and process titles.

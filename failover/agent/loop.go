@@ -590,6 +590,7 @@ func (l *loop) report() {
 		r.at = time.Now()
 	}
 	r.Postmaster, r.OnlyInPlace = l.last.postmaster, l.last.onlyInPlace
+	r.RestoreNext, r.SignalFile = l.last.restoreNext, l.last.signalFile
 	if l.last.replaced {
 		r.Update = new(cluster.Update)
 	}

@@ -369,6 +369,10 @@ type Local struct {
 	RebuildCommand bool   `json:"rebuild_command,omitempty"` // the host has agent.rebuild_command
 	// OnlyInPlace is the reason why a running standby can only be rebuilt in place. It is empty if none is known.
 	OnlyInPlace string `json:"only_in_place,omitempty"`
+	// RestoreNext is the command of pgproxy restore that continues the restore of this server, such as "try".
+	RestoreNext string `json:"restore_next,omitempty"`
+	// SignalFile is "recovery.signal" or "standby.signal" if a running primary has that file.
+	SignalFile string `json:"signal_file,omitempty"`
 
 	Restart RestartResult `json:"restart,omitzero"` // result of the last restart that pgproxy restart requested
 	// Update is non-nil while the server runs a program that has been replaced on disk. Otherwise OldLibraries names the

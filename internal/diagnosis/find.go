@@ -70,7 +70,7 @@ type Finding struct {
 
 // rules lists the rules in the order in which status shows their findings.
 var rules = []func(*Snapshot) []Finding{
-	recorded, commitsWouldWait, reportsMissing, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, foreignTimeline, primaryNeeds, hostsDiffer,
+	recorded, commitsWouldWait, reportsMissing, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, foreignTimeline, recoverySignal, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall, siteSpelling, addressFar,
 	primary, crashRecovery, stalledWork, slowReplay, laggingStandbys, servers, outdatedServers, members, frequentSilences, refusedClients,
@@ -106,6 +106,9 @@ func recorded(s *Snapshot) (all []Finding) {
 	}
 	shown := publicProblems(s.State)
 	for _, p := range standing {
+		if p.Kind == cluster.ProblemNotReplaced && s.State.Restore != nil { // The restore has given up that failover.
+			continue
+		}
 		k := kindOf(p.Kind.String())
 		redacted := cluster.Problem{Kind: p.Kind, Detail: k.publicDetail(p.Detail)}
 		if i := slices.IndexFunc(shown, p.Same); i >= 0 {

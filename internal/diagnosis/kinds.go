@@ -67,10 +67,17 @@ var Kinds = []Kind{
 		Remedy:  "See [Troubleshooting](troubleshooting.md#no-primary).",
 	},
 	{
-		Name:    "restore",
-		Text:    "a restore keeps all clients out; end it on this server's host with pgproxy restore accept or cancel",
+		Name: "restore", Public: unchanged,
+		Text:    "a restore keeps all clients out; %s",
 		Meaning: "A [point-in-time recovery](backups.md#point-in-time-recovery) has begun, so no server is in use.",
 		Remedy:  "Complete it on the named server's host, or run `pgproxy restore cancel` there.",
+	},
+	{
+		Name: "recovery_signal", Public: public.Always("a signal file"),
+		Text:    "the running primary has %s in its data directory, so a backup tool may have overwritten its files; if not, delete the file",
+		Meaning: "The running primary has `recovery.signal` or `standby.signal`. A backup tool may have written into its data directory, and its next start would begin a recovery.",
+		Remedy:  "If a tool has restored files there, end it, promote a standby and rebuild this server, or [restore the cluster](backups.md#point-in-time-recovery). Otherwise delete the file.",
+		Alert:   Alert{Level: "critical", For: "1m", Summary: "A backup tool may have overwritten the files of the primary $backend"},
 	},
 	{
 		Name: "operation_late", Public: unchanged,

@@ -22,7 +22,7 @@ func primary(s *Snapshot) []Finding {
 	switch o := s.State.Operation; {
 	case s.CutOff:
 	case s.State.Restore != nil:
-		return []Finding{found(Finding{Kind: "restore", Backend: s.State.Restore.Backend, Since: s.State.Restore.Since}, "")}
+		return []Finding{found(Finding{Kind: "restore", Backend: s.State.Restore.Backend, Since: s.State.Restore.Since}, s.restoreStep())}
 	case o != nil && o.Kind.Planned() && s.Reports.Advancing(s.State, s.Now):
 	case o != nil && s.Now.Sub(o.Began) > operationGrace+cmp.Or(s.State.Upgrading(), &cluster.Upgrade{}).MaxPause:
 		return []Finding{found(Finding{Kind: "operation_late"}, o.Kind.String())}

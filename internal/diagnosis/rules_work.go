@@ -11,6 +11,9 @@ import (
 
 // stalledWork finds the work that has stopped advancing. The agent reports a standby's replay itself, with the reason.
 func stalledWork(s *Snapshot) (all []Finding) {
+	if s.State.Restore != nil {
+		return nil
+	}
 	for i := range s.State.Backends {
 		b := &s.State.Backends[i]
 		if l := s.agent(b); l != nil && l.Work.Stalled() && l.Work.Kind != cluster.WorkReplay && b.Status != cluster.StatusDetached {
@@ -33,7 +36,7 @@ func (s *Snapshot) promotableStandbys() (all []*cluster.Local) {
 // crashRecovery finds a primary in crash recovery, and names the command that replaces it.
 func crashRecovery(s *Snapshot) []Finding {
 	l := s.Reports.RecoveringPrimary(s.State)
-	if l == nil {
+	if l == nil || s.State.Restore != nil {
 		return nil
 	}
 	detail := l.DescribeWork() + "; waiting loses nothing"

@@ -32,6 +32,9 @@ const startingGrace = 30 * time.Second
 
 // Task returns the automatic activity on b, such as "rewind 60%" or "starting", or "" if there is none.
 func (s *Snapshot) Task(b *cluster.Backend) string {
+	if s.State.Restoring(b.Name) { // The agent only watches the attempt.
+		return ""
+	}
 	if l := s.agent(b); l != nil && l.Work.For >= time.Second && b.Status != cluster.StatusRecovering && b.Status != cluster.StatusDetached {
 		return cmp.Or(l.DescribeWork(), s.step(b))
 	}
@@ -75,6 +78,9 @@ var reasonKinds = map[cluster.Status][]cluster.EventKind{
 // explains its status is no longer stored.
 func Explain(s *cluster.State, b *cluster.Backend, o cluster.Observation) Explanation {
 	switch p := s.Problem(b.Name); {
+	case s.Restore != nil && b.Status != cluster.StatusDetached:
+		const text = "a restore is under way"
+		return Explanation{Text: text, Reason: text}
 	case p != nil && (b.Status == cluster.StatusUp || b.Name == s.LastPrimary()):
 		// For a lost primary, the problem explains why there is no failover.
 		return Explanation{Text: p.Text(), Reason: p.Text(), Problem: p}

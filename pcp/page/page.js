@@ -88,7 +88,7 @@ const STEPS = {checkpoint: 0, drain: 0, barrier: 1, stop: 1, detach: 1, promote:
 const stopped = () => !!(state.status.watchdog.outage || state.status.watchdog.paused) || !primary() || primary().status === 'down' ||
   state.problems.some(p => p.kind === 'writes_fail');
 // These kinds of problems explain why clients cannot write, so they are listed first during an outage.
-const STOPS = ['not_replaced', 'paused', 'writes_fail', 'no_primary', 'commits_wait', 'operation_late'];
+const STOPS = ['restore', 'not_replaced', 'paused', 'writes_fail', 'no_primary', 'commits_wait', 'operation_late'];
 
 // verdict returns the content of the summary banner. It checks the conditions in order of priority and uses the first match.
 function verdict() {

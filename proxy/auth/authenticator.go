@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/certfile"
 )
 
@@ -200,6 +201,8 @@ func (x *Exchange) authQueryError(ctx context.Context, err error) *Error {
 	if _, ok := errors.AsType[*NoAuthQueryError](err); ok {
 		// The client is not authenticated, so the server's message goes only to the log.
 		reason, hint = "the monitor role cannot run the auth query", "Run the output of pgproxy setup-sql as a superuser, or list the user in auth.user_file."
+	} else if restoring := x.auth.directory.Restoring; restoring != nil && restoring() {
+		reason, hint = "a restore is under way", cause.RestoreHint
 	}
 	return &Error{
 		Code:    pgerrcode.CannotConnectNow,

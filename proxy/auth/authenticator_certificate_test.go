@@ -25,3 +25,12 @@ func TestFailedVerificationIsNamed(t *testing.T) {
 		}
 	}
 }
+
+// TestRestoreIsNamed checks that a restore takes precedence over the last fault of the stopped servers.
+func TestRestoreIsNamed(t *testing.T) {
+	yes := func() bool { return true }
+	x := Exchange{auth: &Authenticator{directory: Directory{Unverified: yes, Restoring: yes}}}
+	if got := x.authQueryError(t.Context(), errRoleUnknown); !strings.HasSuffix(got.Message, "a restore is under way") || !strings.Contains(got.Hint, "restore accept") {
+		t.Errorf("the error is %q with the hint %q, want the restore and its next step", got.Message, got.Hint)
+	}
+}

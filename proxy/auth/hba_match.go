@@ -25,6 +25,8 @@ type Directory struct {
 	Refusal func() string
 	// Unverified reports whether the certificate of a server currently fails verification. It may be nil.
 	Unverified func() bool
+	// Restoring reports whether pgproxy restore has stopped the servers. It may be nil.
+	Restoring func() bool
 	// Resolver looks up host names. If it is nil, net.DefaultResolver is used.
 	Resolver Resolver
 	// Authorities holds the CAs for verifying LDAP servers. If it is nil, the system's CAs are used.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
@@ -33,11 +34,13 @@ var (
 
 // NoPrimary returns the error for a client whose statement has waited longer than hold.timeout for a primary.
 func NoPrimary(state *cluster.State, timeout time.Duration) *pgwire.Error {
-	why := "no primary"
-	if state.Paused != nil {
+	why, hint := "no primary", ""
+	if state.Restore != nil {
+		why, hint = "a restore is under way, no primary", cause.RestoreHint
+	} else if state.Paused != nil {
 		why = "paused by an operator, no primary"
 	}
-	return &pgwire.Error{Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf("pgproxy: %s within %v", why, timeout)}
+	return &pgwire.Error{Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf("pgproxy: %s within %v", why, timeout), Hint: hint}
 }
 
 // MayRetry reports whether err is temporary. That is the case if err wraps ErrRetryable, or if the server was

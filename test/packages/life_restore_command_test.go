@@ -57,7 +57,9 @@ func (l *life) restore() {
 	}
 	l.mustSay(l.standbys()[0], "! "+confirmed(1), "the primary is "+host)
 	attempt(early, earlyRows)
-	l.mustSay(l.standbys()[0], "! pgproxy status", "a restore keeps all clients out")
+	l.until("status names the next step", func() error {
+		return l.succeeds(l.standbys()[0], "pgproxy status | grep 'a restore keeps all clients out; inspect the recovered data'")
+	})
 	l.mustSay(host, "old=$(echo $DATA.pgproxy-before-*); mv $old/PG_VERSION /root; ! pgproxy restore cancel --yes; mv /root/PG_VERSION $old", "move the others there again")
 	l.sh(host, "pgproxy restore cancel --yes")
 	l.onEach("has a clean status", l.checkStatus)
@@ -106,6 +108,11 @@ func TestRestoreAfterARestore(t *testing.T) {
 	l.check()
 
 	host := l.primary
+	l.sh(host, "as_owner touch $DATA/recovery.signal")
+	l.until("status reports the file", func() error {
+		return l.succeeds(host, "pgproxy status | grep 'the running primary has recovery.signal'")
+	})
+	l.sh(host, "rm $DATA/recovery.signal")
 	l.sh(host, "chmod 0 /nfs/pgbackrest")
 	l.changeData(virtualIP + ":9999")
 	segment := strings.TrimSpace(l.mustAsk(l.auditor(host), "SELECT pg_walfile_name(pg_switch_wal())"))

@@ -209,6 +209,7 @@ func (c *Cluster) UseVerifiers(store *auth.Store) (err error) {
 		HBA: s.HBA, IdentMap: s.IdentMap, Store: store, Users: c.Connector.Users, MockSecret: auth.MockSecret(c.Secret),
 		Directory: auth.Directory{
 			Groups: c.Connector.Groups, Refusal: c.Connector.MonitorRefusal, Unverified: c.Connector.Unverified, Certificates: &c.LDAPCertificates,
+			Restoring: func() bool { return c.State().Restore != nil },
 		},
 	})
 	return err

@@ -158,7 +158,8 @@ var provoke = map[string]func(*situation){
 	"server_outdated": func(s *situation) {
 		s.deps.Managed, s.h2.Local.Server, s.h2.Local.Update = true, cluster.ServerStandby, &cluster.Update{Fault: mark}
 	},
-	"restore": func(s *situation) { s.state.Restore = &cluster.Restore{Backend: "h1"} },
+	"recovery_signal": func(s *situation) { s.h1.Local.SignalFile = mark },
+	"restore":         func(s *situation) { s.state.Restore = &cluster.Restore{Backend: "h1"} },
 	"crash_recovery": func(s *situation) {
 		s.h1.Local.Server, s.h1.Local.Work.Kind = cluster.ServerStarting, cluster.WorkCrashRecovery
 	},
