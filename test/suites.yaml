@@ -36,7 +36,7 @@ names:
     internal/hostnames internal/suspend
   agent: >-
     failover/agent/... internal/atomicfile internal/claim internal/keepalive internal/libpq internal/pgconf
-    internal/pgdata internal/pgproc internal/run internal/volumes
+    internal/pgdata internal/pgproc internal/pgwal internal/run internal/volumes
   disk: failover/drbd internal/diskowner
   setup: cmd/pgproxy/internal/setup internal/hbablock internal/invite
   operator: >-
@@ -212,7 +212,7 @@ suites:
     about: all tests of most packages, with the race detector, and those of the rigs
     stage: release
     takes: 14m
-    needs: build deps-test deps-failover
+    needs: build deps-test deps-failover deps-restore
     folders: go.mod go.sum
     steps:
       - test: >-
