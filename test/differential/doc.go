@@ -20,5 +20,10 @@
 // the primary. They compare its responses with those of a standby, and check that nothing was written on the
 // primary.
 //
+// TestInterventions makes pgproxy step in at a random message of a pipelined session: it fills the pool, pauses, cancels,
+// exceeds a limit, kills a process or a standby, or switches over. A row may exist only with the transaction, schema and
+// role that it has on a direct connection, and as the responses imply. No read may miss an acknowledged row. The test needs
+// root. TestInterventionsDrawn is its long form, to which -seed and -random apply.
+//
 // differences_test.go lists the few responses that may differ.
 package differential
