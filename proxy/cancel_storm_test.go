@@ -83,6 +83,8 @@ type stormSession struct {
 	began  time.Time
 	random *rand.Rand
 	struck int
+	// beginCanceled is true if the last statement was a BEGIN that may have passed its error to the next one.
+	beginCanceled bool
 
 	mu struct {
 		sync.Mutex
@@ -165,12 +167,14 @@ func (s *stormSession) exec(sql string) bool {
 	d := span{start: time.Since(s.began)}
 	_, err := s.conn.Exec(context.WithoutCancel(s.t.Context()), sql, pgx.QueryExecModeSimpleProtocol)
 	d.end = time.Since(s.began)
+	mayFail := s.beginCanceled || s.cancelledIn(d)
+	s.beginCanceled = sql == "BEGIN" && err == nil && mayFail
 	switch {
 	case err == nil:
 		return true
 	case !isCanceled(err):
 		s.t.Errorf("session %d: %s: %v", s.name, sql, err)
-	case !s.cancelledIn(d):
+	case !mayFail:
 		s.t.Errorf("session %d: %s: %v, and nobody has cancelled it", s.name, sql, err)
 	default:
 		s.struck++
