@@ -4,8 +4,10 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -56,4 +58,28 @@ func TestElectionsWithoutNameServer(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestListenAddressHasChanged starts a member whose last known address is no longer its own, while the name server is slow.
+func TestListenAddressHasChanged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		file := filepath.Join(t.TempDir(), "addresses.json")
+		if err := os.WriteFile(file, []byte(`{"h1:9000": ["192.0.2.99"]}`), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		w := &Watchdog{cfg: Config{Listen: "h1:9000"}, deps: Deps{Names: hostnames.Open(file, testLogger("h1"))}}
+		w.deps.Names.Lookup = func(context.Context, string, string) ([]netip.Addr, error) {
+			<-t.Context().Done()
+			return nil, context.Canceled
+		}
+		w.listenPort = func(_ context.Context, _, address string) (net.Listener, error) {
+			if address == "192.0.2.99:9000" {
+				return nil, syscall.EADDRNOTAVAIL
+			}
+			return newConnQueue(raftAddr(address)), nil
+		}
+		if port, err := w.openPort(t.Context()); err != nil || port.Addr().String() != "h1:9000" {
+			t.Errorf("openPort() = %v, %v, want a port on h1:9000", port, err)
+		}
+	})
 }

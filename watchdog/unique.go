@@ -2,6 +2,7 @@ package watchdog
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -11,7 +12,10 @@ import (
 // uniqueTimeout is how long CheckUnique delays the start of a member whose own address is silent, as behind NAT.
 const uniqueTimeout = time.Second
 
-// CheckUnique returns an error if another process runs as this member at one of its addresses, as the original of
+// ErrDuplicate means that another process runs as this member.
+var ErrDuplicate = errors.New("another pgproxy is already running")
+
+// CheckUnique returns ErrDuplicate if another process runs as this member at one of its addresses, as the original of
 // a cloned host does. Both would have the same vote. It must be called before Run, while this process cannot respond.
 //
 // Only a TLS handshake with the members' secret and this member's name counts, so an address that is not local, a
@@ -31,8 +35,8 @@ func (w *Watchdog) CheckUnique(ctx context.Context) error {
 				return nil
 			}
 			c.Close()
-			return fmt.Errorf("another pgproxy is already running as the member %s at %s; "+
-				"if this host is a copy of that one, run systemctl disable --now pgproxy here; otherwise stop the other process first", own.Name, address)
+			return fmt.Errorf("%w as the member %s at %s; "+
+				"if this host is a copy of that one, run systemctl disable --now pgproxy here; otherwise stop the other process first", ErrDuplicate, own.Name, address)
 		})
 	}
 	return attempts.Wait()

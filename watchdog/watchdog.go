@@ -317,6 +317,9 @@ func (w *Watchdog) openPort(ctx context.Context) (net.Listener, error) {
 	restarted := w.node.Load() != nil
 	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
 		port, err := w.listenPort(ctx, "tcp", address)
+		if errors.Is(err, syscall.EADDRNOTAVAIL) { // The last known address may be outdated, so wait for the name server.
+			port, err = w.listenPort(ctx, "tcp", listenAddress(w.cfg.Listen))
+		}
 		if !restarted || !errors.Is(err, syscall.EADDRINUSE) || time.Since(began) >= reopenWait {
 			return port, err
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/pcp/console"
+	"github.com/pgproxy/pgproxy/watchdog"
 )
 
 // These are the exit statuses of the process.
@@ -23,6 +24,8 @@ const (
 	exitOK      = 0
 	exitFailure = 1
 	exitUsage   = 2
+	// exitDuplicate keeps systemd from retrying the start of a cloned member until the original restarts.
+	exitDuplicate = 78
 )
 
 func main() {
@@ -61,6 +64,9 @@ func report(err error, stderr io.Writer) int {
 	fmt.Fprintf(stderr, "pgproxy: %v\n", err)
 	if _, ok := errors.AsType[usageError](err); ok {
 		return exitUsage
+	}
+	if underSystemd := os.Getenv("NOTIFY_SOCKET") != ""; underSystemd && errors.Is(err, watchdog.ErrDuplicate) {
+		return exitDuplicate
 	}
 	return exitFailure
 }

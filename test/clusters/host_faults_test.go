@@ -58,6 +58,7 @@ health: {timeout: 20s}
 	f.write("hosts", "")
 	f.await(1, "can no longer resolve p1.test", "status")
 	// The clone finds the original only through the addresses in data_dir.
+	expectOn(clone, 78, "already running", "env", "NOTIFY_SOCKET="+f.path("notify"), binary, "run", "-c", f.path("pgproxy.yaml"))
 	expectOn(clone, 1, "already running as the member p1 at p1.test:9000", binary, "run", "-c", f.path("pgproxy.yaml"))
 	f.write("hosts", hosts)
 	f.await(0, "", "status")
