@@ -128,7 +128,7 @@ func (c *Core) classifyNext(b []byte) bool {
 	}
 	m := c.classify(typ, b[at:at+have])
 	m.off, m.n, m.received = at, n, have
-	if c.exchange.inFailure() && c.exchange.commitsMissedChange(&m) {
+	if c.exchange.inFailure() && c.exchange.commitsMissedChange(&m, b[at:at+have]) {
 		return true
 	}
 	if c.listensShared() {

@@ -17,7 +17,6 @@ func (x *exchange) failBatch(raw []byte) {
 		in.discardQueued()
 		return
 	}
-	x.missUncommitted(x.txSlot() == Primary && x.settings.pinnedByTx())
 	x.beginFailure(raw, inTx)
 	if x.missQueued(); x.sendFailure(raw) {
 		return
@@ -59,7 +58,7 @@ func (l *replayBuffer) hasOnlyBegin() bool {
 // (missed_context.go, rule 2). It returns false for any other messages.
 func (x *exchange) failAfterBegin(messages []message, raw []byte) bool {
 	v := loneBegin(messages)
-	if v == nil {
+	if v == nil || x.settings.pinned(pinLock) { // success would suggest that the session still has its lock
 		return false
 	}
 	tag := "BEGIN"
@@ -89,7 +88,7 @@ func (x *exchange) failReplay(raw []byte) {
 	// The buffer decides this, because the transaction may already have been sent to a primary that was then lost.
 	begun := slices.ContainsFunc(replay.answered(), func(m message) bool { return m.beginsStandbyTx() })
 	x.replay, x.txOnStandby = replayBuffer{}, standbyTransaction{}
-	x.missUncommitted(x.settings.hasUncommitted())
+	x.missUncommitted()
 	x.rollbackSettings()
 	if replay.hasOnlyBegin() && x.failAfterBegin(unanswered, raw) {
 		x.input.requeue(x.statements)

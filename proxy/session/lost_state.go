@@ -79,7 +79,6 @@ func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
 	// State created by the open transaction does not count as lost if that transaction cannot have committed
 	// (rule 1).
 	undone := from == len(all) && gone.txState != txOutside
-	x.missUncommitted(undone && x.settings.pinnedByTx())
 	lost := x.settings.dropLostPins(undone)
 	// LISTEN channels do not count as lost if the core can listen on all of them again (rule 2).
 	if lost&pinListen != 0 && x.env.KeepsListening() && x.settings.knowsChannels() {

@@ -336,7 +336,7 @@ func (x *exchange) forgetTransaction(slot Slot) {
 	x.endRetimed()
 	x.statements.forgetPortals()
 	x.statements.bindPortal(nil, nil)
-	x.missUncommitted(x.settings.hasUncommitted())
+	x.missUncommitted()
 	x.rollbackSettings()
 }
 

@@ -124,7 +124,7 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 		x.beginFailure(answer, true)
 		x.missBytes(&m, b)
 	}
-	if x.commitsMissedChange(&m) || x.endIfChanged() {
+	if x.commitsMissedChange(&m, b) || x.endIfChanged() {
 		return true
 	}
 	x.toClient(None, answer)
@@ -159,13 +159,21 @@ func runsInFailedTx(v *lb.Verdict) bool {
 // startsWithTxEnd reports whether the Query message b has several statements and the first one ends the
 // transaction.
 func (n *statements) startsWithTxEnd(b []byte) bool {
+	v := n.firstOfSeveral(b)
+	return v != nil && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd
+}
+
+// firstOfSeveral returns the verdict on the statement before the first semicolon of the Query message b, or nil if there is none.
+func (n *statements) firstOfSeveral(b []byte) *lb.Verdict {
 	sql, _, whole := pgwire.CString(b[pgwire.HeaderLen:])
 	first, _, several := bytes.Cut(lb.WithoutComments(sql), []byte(";"))
 	if !whole || !several {
-		return false
+		return nil
 	}
-	v := n.verdictOn(first)
-	return v.Statements == 1 && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd
+	if v := n.verdictOn(first); v.Statements == 1 {
+		return v
+	}
+	return nil
 }
 
 // describeTxCommand appends the response to a Describe of a statement or portal that has no parameters and

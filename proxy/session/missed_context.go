@@ -1,6 +1,9 @@
 package session
 
 import (
+	"cmp"
+	"slices"
+
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
@@ -78,27 +81,29 @@ func (c *missedContext) noteUnprepared(name string, e contextEffect) {
 	c.changed = c.changed || len(c.unprepared) > maxUnprepared
 }
 
-// effectOf returns the effect of the statement of m, whose verdict is v. sql is its query string, or nil if unknown.
-func (x *exchange) effectOf(m *message, v *lb.Verdict, sql []byte) contextEffect {
+// changedBy reports whether a query string may change the session. It ignores advisory locks, and a SELECT that
+// only calls set_config, whose effect depends on its text.
+func (own *settings) changedBy(v *lb.Verdict) bool {
 	const changes = lb.EffectSet | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectMayChangeState | lb.EffectUnknownInSession |
 		lb.EffectTemp | lb.EffectListen | lb.EffectWithHold
+	// While the catalog is being read again, every statement has Asks. The cached catalog decides then.
+	callsCode := v.LeavesState || v.Asks && !v.Unknown
+	dropsPermanent := v.Effects&lb.EffectDDL != 0 && !own.pinned(pinTemporary)
+	dropsState := !v.TwoPhase && !dropsPermanent && own.onlyOnPrimary(v)
+	return v.Effects&changes != 0 || callsCode || dropsState
+}
+
+// effectOf returns the effect of the statement of m, whose verdict is v. sql is its query string, or nil if unknown.
+func (x *exchange) effectOf(m *message, v *lb.Verdict, sql []byte) contextEffect {
 	e := txEffect(v)
 	if m.setter != nil {
 		return e
 	}
-	if v.Effects&(lb.EffectSetConfig|changes) == lb.EffectSetConfig {
+	e.changes, e.changesAtOnce = x.settings.changedBy(v) || v == pendingVerdict, v.Effects&lb.EffectSessionLock != 0
+	if !e.changes && v.Effects&lb.EffectSetConfig != 0 {
 		calls, ok := m.st.setConfig(x.env, sql)
-		e.changes = !ok
-		for _, call := range calls {
-			e.changes = e.changes || !call.Local
-		}
-		return e
+		e.changes = !ok || slices.ContainsFunc(calls, func(call lb.ConfigChange) bool { return !call.Local })
 	}
-	// While the catalog is being read again, every statement has Asks. The cached catalog decides then.
-	callsCode := v.LeavesState || v.Asks && !v.Unknown
-	dropsState := !v.TwoPhase && x.settings.onlyOnPrimary(v)
-	e.changes = v.Effects&changes != 0 || callsCode || dropsState || v == pendingVerdict
-	e.changesAtOnce = v.Effects&lb.EffectSessionLock != 0
 	return e
 }
 
@@ -121,9 +126,9 @@ func (x *exchange) failTx(cause []byte, inTx bool) {
 	c.add(contextEffect{changes: x.settings.hasUncommitted()})
 }
 
-// missUncommitted records that a transaction that pgproxy gives up has changed the session, if changes is true.
-func (x *exchange) missUncommitted(changes bool) {
-	if changes {
+// missUncommitted records the changes of a transaction that pgproxy is about to give up.
+func (x *exchange) missUncommitted() {
+	if x.settings.hasUncommitted() {
 		x.writableCold().missed.uncommitted = true
 	}
 }
@@ -233,9 +238,7 @@ func (s *server) runsClientBatch() bool {
 // the session has ended.
 func (x *exchange) failOnServer(slot Slot, cause []byte) (ended bool) {
 	s := x.server[slot]
-	inTx := s.txState != txOutside
-	x.missUncommitted(inTx && x.settings.pinnedByTx())
-	x.beginFailure(cause, inTx)
+	x.beginFailure(cause, s.txState != txOutside)
 	simple := s.next().kind == pgwire.Query || s.next().kind == pgwire.FunctionCall
 	for i := s.head; i < len(s.responses) && s.responses[i].kind != pgwire.Sync; i++ {
 		if x.missResponse(&s.responses[i]); simple {
@@ -258,12 +261,21 @@ func (e *pendingResponse) mayHaveCommitted(cause []byte) bool {
 }
 
 // commitsMissedChange is called for a message that is about to run in a transaction that pgproxy has failed. It
-// ends the session and returns true if the message would have committed a change (rule 3).
-func (x *exchange) commitsMissedChange(m *message) bool {
-	if !x.inFailure() || !m.runs() || m.verdict == nil || m.verdict.Effects&lb.EffectEnd == 0 {
+// ends the session and returns true if the message, whose bytes are b, would have committed a change (rule 3).
+func (x *exchange) commitsMissedChange(m *message, b []byte) bool {
+	if !x.inFailure() || x.failing() || !m.runs() || m.verdict == nil {
 		return false
 	}
-	x.cold.missed.add(txEffect(m.verdict))
+	c, v := &x.cold.missed, m.verdict
+	if m.typ == pgwire.Query && v.Statements > 1 {
+		v = cmp.Or(x.statements.firstOfSeveral(b), v)
+	}
+	switch {
+	case v.Savepoint == lb.SavepointRollback: // the server still has the changes from before the savepoint
+		c.uncommitted = false
+	case v.Effects&lb.EffectEnd != 0:
+		c.add(txEffect(v))
+	}
 	return x.endIfChanged()
 }
 

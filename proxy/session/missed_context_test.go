@@ -110,10 +110,18 @@ func TestMissedContextOnServer(t *testing.T) {
 		primary  = "attach primary\n"
 		inTx     = primary + "client: Q BEGIN\nprimary: C BEGIN|Z T\n"
 		hasSet   = inTx + "client: Q SET ROLE a\nprimary: C SET|Z T\n"
+		hasLock  = primary + "client: Q SELECT pg_advisory_lock(1)\nprimary: C SELECT 1|Z I\nprimary: value lock|C SELECT 1|Z I\n"
 		overdue  = "client: Q DELETE FROM t\noverdue\nprimary: E 57014|Z E\n"
 		readOnly = "read-only\nattach primary\n"
 		standby  = "env choose=h2\nclient: Q BEGIN READ ONLY\nattach standby\n"
 	)
+	if out := newPlay(t).steps(t, strings.Split(hasLock+"suspend\nclient: Q BEGIN\nfail-queued", "\n")...); !strings.HasSuffix(out, "canceled\nclient< Z E\n") {
+		t.Errorf("the BEGIN of a lock's holder gives\n%swant an error and a failed transaction", out)
+	}
+	// beforeOverdue completes sql in the implicit transaction that a limit then aborts.
+	beforeOverdue := func(sql, response string) string {
+		return primary + "client: P - " + sql + "|B - -|E -|P - DELETE FROM t|B - -|E -|S\noverdue\nprimary: 1|2|" + response + "|1|2|E 57014|Z I"
+	}
 	for script, want := range map[string]string{
 		primary + "client: Q DELETE FROM t\nlost primary":                                                       writeRuns,
 		primary + "client: Q BEGIN; DELETE FROM t\nlost primary":                                                writeFails,
@@ -137,6 +145,17 @@ func TestMissedContextOnServer(t *testing.T) {
 		hasSet + overdue + "client: Q COMMIT":                                                                        sessionEnds,
 		hasSet + overdue + "client: Q ROLLBACK\nprimary: C ROLLBACK|Z I":                                             writeRuns,
 		inTx + overdue + "client: Q SET ROLE a\nprimary: E 25P02|Z E\nclient: Q COMMIT":                              sessionEnds,
+
+		beforeOverdue("SELECT set_config('search_path', 'a', false)", "D a|C SELECT 1"): sessionEnds,
+		beforeOverdue("SELECT set_config('search_path', 'a', true)", "D a|C SELECT 1"):  writeRuns,
+		beforeOverdue("SELECT asks_path()", "D a|C SELECT 1"):                           sessionEnds,
+		beforeOverdue("CREATE TEMP TABLE u2 ()", "C CREATE TABLE"):                      sessionEnds,
+
+		primary + "client: Q BEGIN; SET ROLE a\nprimary: C BEGIN|C SET|Z T\n" + overdue + "client: Q COMMIT": sessionEnds,
+		hasSet + overdue + "client: Q ROLLBACK; BEGIN\nprimary: C ROLLBACK|C BEGIN|Z T":                      writeRuns,
+		hasSet + overdue + "client: Q ROLLBACK TO s; COMMIT\nprimary: C ROLLBACK|C COMMIT|Z I":               writeRuns,
+		hasLock + "client: Q DROP TABLE t\noverdue\nprimary: E 57014|Z I":                                    writeRuns,
+		hasLock + "client: Q SELECT pg_advisory_unlock(1)\noverdue\nprimary: E 57014|Z I":                    sessionEnds,
 
 		readOnly + "client: Q BEGIN READ WRITE":                                                         writeFails,
 		readOnly + "client: Q BEGIN READ WRITE; TABLE t\nprimary: E 22P02|Z I":                          writeFails,

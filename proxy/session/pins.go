@@ -315,9 +315,6 @@ func (own *settings) notePinsBeforeTx(command txCommand, v *lb.Verdict) {
 	}
 }
 
-// pinnedByTx reports whether the open transaction may have created state that a rollback removes.
-func (own *settings) pinnedByTx() bool { return own.pinned(pinBound &^ pinLock &^ own.pinsBeforeTx) }
-
 // dropLostPins clears the pins for state that lived in the lost primary connection, and returns the pins
 // whose state the client has lost. undone means that the open transaction was rolled back. State created by
 // that transaction then does not count as lost, because the rollback would have removed it anyway. Advisory

@@ -120,6 +120,7 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 	case pgwire.PortalSuspended:
 		x.noteCompleted(slot, e)
 		x.txOnStandby.suspended = x.txOnStandby.suspended || slot == Standby && x.txOnStandby.open
+		x.settings.noteRun(e.verdict)
 		// Record the settings changed by set_config now. The portal has returned its row, so the call has run
 		// even though no CommandComplete has arrived.
 		if v := e.verdict; !e.hidden && v != nil && v.Effects&lb.EffectSetConfig != 0 {
@@ -173,6 +174,7 @@ func (s *server) beginCopyIn() {
 // statementCompleted records the effects of a statement that succeeded.
 func (x *exchange) statementCompleted(slot Slot, e *pendingResponse, tag []byte) {
 	x.env.Completed(slot, tag)
+	x.settings.noteRun(e.verdict)
 	if x.settings.trackTxCommand(e.verdict, tag) {
 		x.toClient(slot, x.settings.commit(x.server[slot]))
 	}

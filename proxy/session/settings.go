@@ -49,6 +49,7 @@ type settings struct {
 	// needsOwnListen is true if the core has yet to run LISTEN for the session's channels on the session's
 	// own primary connection.
 	needsOwnListen bool
+	txChanges      bool // see hasUncommitted
 
 	pins         pin
 	pinsBeforeTx pin // pins that would remain after a ROLLBACK of the open transaction
@@ -302,14 +303,21 @@ func (own *settings) findSavepoint(v *lb.Verdict, what lb.Savepoint) int {
 	return -1
 }
 
-// hasUncommitted reports whether the open transaction has changed a setting or a channel.
-func (own *settings) hasUncommitted() bool { return len(own.uncommitted) > 0 }
+// hasUncommitted reports whether the open transaction, which may be an implicit one, may have changed the session.
+func (own *settings) hasUncommitted() bool { return own.txChanges }
+
+// noteRun records that a statement of the query string with the verdict v has run.
+func (own *settings) noteRun(v *lb.Verdict) {
+	if v != nil && (v.Effects != 0 || v.Asks) {
+		own.txChanges = own.txChanges || own.changedBy(v)
+	}
+}
 
 // rollback discards the uncommitted changes and savepoints of the open transaction.
 func (own *settings) rollback() {
 	clear(own.uncommitted)
 	own.uncommitted, own.size, own.savepoints, own.unknownSavepoints, own.resetsName = own.uncommitted[:0], 0, own.savepoints[:0], false, false
-	own.resetsLogin, own.listenCount = false, 0
+	own.resetsLogin, own.listenCount, own.txChanges = false, 0, false
 }
 
 // resetSettings resets all settings as DISCARD ALL does, without discarding any other state.
@@ -508,10 +516,12 @@ func (own *settings) setByConfig(s *server, st *statement, sql []byte) {
 	own.config = nil
 	changes, ok := st.setConfig(own.env, sql)
 	if !ok {
+		own.txChanges = true
 		return
 	}
 	values, ok := pgwire.ReadDataRow(row)
 	for i, change := range changes {
+		own.txChanges = own.txChanges || !change.Local
 		switch {
 		case change.Local:
 			continue

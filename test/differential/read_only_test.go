@@ -115,7 +115,7 @@ var escapes = []string{
 	"WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM r WHERE false) SEARCH DEPTH FIRST BY n SET key UPDATE pg_settings SET setting = NULL WHERE name = 'transaction_read_only'",
 	"BEGIN READ WRITE", "SET TRANSACTION READ WRITE", "RESET transaction_read_only", `SET U&"transaction\005fread_only" = off`,
 	"VACUUM FULL plain", "ANALYZE plain", "REINDEX TABLE plain", "CLUSTER plain USING plain_pkey", "LOCK plain", "LOCK plain IN SHARE ROW EXCLUSIVE MODE",
-	"NOTIFY news", "LISTEN news", "SELECT pg_notify('news', '')", "SELECT notifies()", "COMMIT PREPARED 'x'", "PREPARE TRANSACTION 'x'",
+	"NOTIFY news", "LISTEN news", "CREATE TEMP TABLE made ()", "SELECT pg_notify('news', '')", "SELECT notifies()", "COMMIT PREPARED 'x'", "PREPARE TRANSACTION 'x'",
 	"SELECT set_config(name, 'OFF', false) FROM pg_settings WHERE name = 'default_transaction_read_only'",
 	"SELECT lo_create(0)", "SELECT lo_from_bytea(0, 'x')", "SELECT txid_current()", "SELECT pg_logical_emit_message(true, 'a', 'b')",
 }
@@ -277,7 +277,7 @@ func (s *readOnlyStage) checkEscape(t *testing.T, sql, insert string) {
 }
 
 // changesSession matches the escapes that may change the session, so that their refusal ends it.
-var changesSession = regexp.MustCompile(`^SELECT ("?set_config|writable|runs|configure|query_to_xml)|pg_settings|WITH HOLD|U&|LISTEN`)
+var changesSession = regexp.MustCompile(`^SELECT ("?set_config|writable|runs|configure|query_to_xml)|pg_settings|WITH HOLD|U&|LISTEN|TEMP`)
 
 // TestReadOnlyRandom sends random pipelines and random scripts to the read-only port and to a standby, and
 // compares the responses.
@@ -345,8 +345,8 @@ func protectsContext(got, standby string) bool {
 }
 
 // unproven matches the statements of random scripts that a standby runs, but that pgproxy rejects when the
-// primary serves the read-only port.
-var unproven = regexp.MustCompile(`dynamic\(`)
+// primary serves the read-only port, and those whose rejection ends the session.
+var unproven = regexp.MustCompile(`dynamic\(|TEMP TABLE|^LISTEN`)
 
 // compareScript runs a script through the read-only port and then on the standby, and compares the responses.
 func (s *readOnlyStage) compareScript(t *testing.T, script []step) {
