@@ -51,7 +51,7 @@ cluster, it says how much, and names the first missing file.`)
 	accept := add("accept", r.Accept, "Make the recovered data the cluster's",
 		`Promote the recovered server to an unused timeline, and admit clients. The other servers are then
 rebuilt in place. This host keeps its old data, but the restore can no longer be canceled.`)
-	accept.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "accept an attempt that ends before archived WAL, or on another timeline than the cluster's")
+	accept.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "accept an attempt although it lacks archived WAL, or has missed the cluster's timeline")
 	cancel := add("cancel", r.Cancel, "Go back to the cluster as it was",
 		`Delete the restored files, put this host's old data back, and start the servers. End the backup tool
 first, because it would overwrite the old data.`)

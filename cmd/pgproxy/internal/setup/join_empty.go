@@ -37,6 +37,9 @@ var singleUserRow = regexp.MustCompile(`(?s) = "(.*?)"\s+\(typeid`)
 // isEmptyDirectory reports whether a directory is empty or missing. A new file system counts as empty.
 func isEmptyDirectory(path string) bool {
 	entries, err := callAs(controller(path), os.ReadDir, path)
+	if owner := ownerOf(resolved(path)); errors.Is(err, fs.ErrPermission) && owner.UID != 0 { // A third user owns a parent.
+		entries, err = callAs(owner, os.ReadDir, path)
+	}
 	if len(entries) == 1 && entries[0].Name() == "lost+found" { // Only root can list it.
 		found, err := os.OpenFile(filepath.Join(path, "lost+found"), os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
 		if err != nil {
@@ -162,9 +165,12 @@ func unusedName(path, suffix string) string {
 
 // setAside renames the data directory if it has content, and leaves an empty directory in its place.
 func (s *Server) setAside(ctx context.Context, suffix string) error {
+	// Only root can list lost+found, but it must not list a directory of its own that the user has named.
+	listable := s.namedByRoot || ownerOf(resolved(s.DataDirectory)).UID != 0
+	empty := !exists(resolved(s.DataDirectory)) || listable && isEmptyDirectory(s.DataDirectory)
 	return s.Owner.beside(ctx, s.DataDirectory, s.namedByRoot).As(func() error {
 		dir, owner := resolved(s.DataDirectory), s.Owner
-		if !isEmptyDirectory(dir) {
+		if !empty {
 			if err := os.Rename(dir, unusedName(dir, suffix)); err != nil {
 				return err
 			}

@@ -164,7 +164,7 @@ func (l *leaving) forget(context.Context) error {
 	c := l.cfg
 	var err error
 	// A data_dir in another place may hold other files, and the package's may hold a data directory by mistake.
-	if c.DataDir == StateDirectory && len(glob(c.DataDir, "*/PG_VERSION")) == 0 && (c.Agent == nil || !isWithin(resolved(c.Agent.DataDirectory), resolved(c.DataDir))) {
+	if c.DataDir == StateDirectory && !holdsDataDirectory(c.DataDir) && (c.Agent == nil || !isWithin(resolved(c.Agent.DataDirectory), resolved(c.DataDir))) {
 		for _, path := range glob(c.DataDir, "*") {
 			err = errors.Join(err, controller(c.DataDir).As(func() error { return os.RemoveAll(path) })) // It follows no link below DataDir.
 		}
@@ -187,6 +187,11 @@ func (l *leaving) forget(context.Context) error {
 		return err
 	}
 	return errors.Join(os.Rename(leavingFile, ConfigFile+afterLeave), atomicfile.SyncDir(ConfigDirectory))
+}
+
+// holdsDataDirectory reports whether an entry of dir is a data directory, even one that only root can enter.
+func holdsDataDirectory(dir string) bool {
+	return slices.ContainsFunc(glob(dir, "*"), func(entry string) bool { return exists(filepath.Join(entry, "PG_VERSION")) })
 }
 
 func ignoreMissing(err error) error {

@@ -100,7 +100,11 @@ func controller(path string) Owner {
 // beside returns who creates or renames dir, or a directory next to it, for this user. That is root only if the user
 // cannot redirect dir, and either owns it already or root has named it.
 func (o Owner) beside(ctx context.Context, dir string, namedByRoot bool) Owner {
-	given := namedByRoot || ownerOf(resolved(dir)).UID == o.UID
+	target := resolved(dir)
+	info, err := os.Lstat(target)
+	owned := err == nil && info.IsDir() && ownerOf(target).UID == o.UID
+	system := isWithin(target, "/etc") || isWithin(target, "/run") // The user's directories there hold no data.
+	given := namedByRoot || owned && !system
 	replaceable := func(path string) bool {
 		parent, err := os.Stat(filepath.Dir(path))
 		if err != nil || parent.Mode()&0o022 == 0 {

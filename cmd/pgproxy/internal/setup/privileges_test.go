@@ -120,7 +120,7 @@ func (h linkedHost) checkSteps(t *testing.T) {
 	r := &Restore{server: h.LocalServer, Dialog: Dialog{Stdout: io.Discard}}
 	places, err := h.findPlaces(ctx)
 	after("restore begin", err, r.save(), r.writeDataFile(triedFile, ""))
-	r.record.Places, r.quietPeriod = places, 1
+	r.record.Places, r.quietPeriod = append([]place{{Dir: resolved(h.DataDirectory)}}, places...), 1
 	after("restore try", h.unarchived(), r.checkNoWriter(ctx), r.checkFinished(ctx))
 	for _, p := range places {
 		after("moving "+p.Dir, p.create(ctx, h.Owner), r.oldEntries(p), removeAsides(ctx, h.Owner, []place{p}))
@@ -167,6 +167,7 @@ func TestBeside(t *testing.T) {
 	h := newLinkedHost(t)
 	must(t, os.Mkdir(h.base+"/open", 0o755), os.Chmod(h.base+"/open", 0o777), os.Mkdir(h.base+"/open/roots", 0o755),
 		os.Symlink("home", h.base+"/to-home"), os.Symlink("home/out", h.base+"/through-home"), os.Symlink(h.roots, h.home+"/out"))
+	must(t, writeFile(h.base+"/file", nil, h.Owner, 0o600))
 	for _, tt := range []struct {
 		dir   string
 		named bool
@@ -176,6 +177,7 @@ func TestBeside(t *testing.T) {
 		{"to-home", false, Owner{}},
 		{"missing", true, Owner{}},
 		{"missing", false, h.Owner},
+		{"file", false, h.Owner},
 		{"roots", false, h.Owner},
 		{"home/15", true, h.Owner},
 		{"through-home/15", true, h.Owner},
@@ -198,4 +200,19 @@ func TestEditOfALink(t *testing.T) {
 			t.Errorf("the file of %v has %q after the edit (%v), want %q", owner, got, err, want)
 		}
 	}
+}
+
+// TestFilesOfOtherUsers has directories of root and of a third user among those of the server's user.
+func TestFilesOfOtherUsers(t *testing.T) {
+	h, third := newLinkedHost(t), Owner{65533, 65533}
+	must(t, writeTree(h.cfg.DataDir, map[string]string{"saved/PG_VERSION": "15"}))
+	if !holdsDataDirectory(h.cfg.DataDir) {
+		t.Error("holdsDataDirectory = false with a copy that only root can enter, want true")
+	}
+	h.DataDirectory = h.base + "/third/data"
+	must(t, makeOwnedDirectory(h.base+"/third", third, 0o755), makeOwnedDirectory(h.DataDirectory, h.Owner, 0o700), os.Mkdir(h.dataFile("lost+found"), 0o700))
+	wantError(t, "preparing a new file system", h.setAside(t.Context(), beforeJoin), "")
+	wantError(t, "the user's own choice", h.checkOwnChoice(), "")
+	h.Owner = third
+	wantError(t, "another user's choice", h.checkOwnChoice(), "--os-user")
 }

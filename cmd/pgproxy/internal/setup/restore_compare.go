@@ -124,10 +124,13 @@ func (r *Restore) judge(ctx context.Context) (verdict, error) {
 		cause := cmp.Or(v.Lacks, "the server has replayed all of the cluster's WAL, so the target is later than the last commit, "+
 			"or names nothing after the backup; to get all commits, set no target")
 		return v, fmt.Errorf("the recovery has not reached its target, and %s\nCause: %s%s", s.lastCommit(ctx), cause, r.remedy(v))
-	case paused.HasTarget && !reach.Strayed:
-		return verdict{}, nil
+	case !paused.HasTarget || reach.Strayed:
+		return v, nil
+	case along.Timeline != r.cluster.Timeline: // The operator has chosen both the timeline and the target.
+		return verdict{Elsewhere: true, Lacks: fmt.Sprintf("the recovery has followed timeline %d, but the cluster was on timeline %d; "+
+			"if the target is after their fork, the attempt has other commits than the cluster had", along.Timeline, r.cluster.Timeline)}, nil
 	}
-	return v, nil
+	return verdict{}, nil
 }
 
 // compare returns what a recovery lacks of the WAL of the cluster, which is on the given timeline.
@@ -157,6 +160,7 @@ func (k knownWAL) compare(timeline uint32, along pgwal.Recovery, reach pgwal.Rea
 func (r *Restore) remedy(v verdict) string {
 	check := "\nCheck the archive and restore_command (see " + r.server.agentFile(attemptLogFile) + "), and "
 	switch {
+	case v.Elsewhere && !v.Avoidable:
 	case v.Elsewhere:
 		return check + "start again with pgproxy restore begin." + r.toolOptions()
 	case v.Avoidable:

@@ -137,6 +137,9 @@ func (d drawnRestore) check(t *testing.T, bin pgserver.Binaries) {
 		options = ""
 	}
 	g.sh(g.tool.restore, d.target, target, options)
+	if d.tool == "barman" && !g.hasBarmanRecord() {
+		t.Errorf("%s does not count, want it to name the start %s", barmanRecord, g.backupStart())
+	}
 	if d.gap > 0 {
 		g.sh(`find @/archive @/data -name "$1*" -delete`, segments[d.gap])
 	}

@@ -101,8 +101,7 @@ func (r *Restore) explainRest(ctx context.Context, login error) error {
 		}
 		return fmt.Errorf("%w: %w", errGaveUp, login)
 	}
-	start, _, _ := strings.Cut(field(s.Owner.readText(s.dataFile("backup_label")), "START WAL LOCATION"), " ")
-	from, parseErr := cluster.ParseLSN(cmp.Or(start, s.control(ctx, controlRedo)))
+	from, parseErr := cluster.ParseLSN(cmp.Or(s.backupStart(), s.control(ctx, controlRedo)))
 	along, err := r.recovery(ctx)
 	if err = errors.Join(parseErr, err); err == nil {
 		err = s.Owner.As(func() error {
@@ -128,6 +127,8 @@ func (r *Restore) checkPaused(ctx context.Context) error {
 		return errPromoted
 	case event == "RecoveryRetrieveRetryInterval", event == "RecoveryPause" && stoppedAt.MatchString(r.attemptLog()):
 		return nil
+	case event == "RecoveryPause":
+		return fmt.Errorf("%w: it has paused, and its log does not show that it has reached a target", errGaveUp)
 	}
 	return errors.New(r.server.lastCommit(ctx))
 }

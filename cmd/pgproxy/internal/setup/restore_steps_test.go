@@ -75,7 +75,8 @@ func TestRestoreRefusesWriters(t *testing.T) {
 		"exec cat >>@/data/base/1/new": "is writing to " + g.dataFile("base/1/new"),
 		"exec tar -C @/data -x":        "still working",
 		"cd @/data; exec tar -x":       "still working",
-		"touch @/data/backup.manifest; exec -a pgbackrest bash -c read restore": "still working",
+		"rm -f @/data/backup.manifest; exec -a pgbackrest bash -c read --pg1-path=@/data --delta restore": "still working",
+		"touch @/data/backup.manifest; exec -a pgbackrest bash -c read --pg1-path=@/data restore":         "still working",
 	} {
 		_, kill := g.background(script)
 		await.Until(t, "the writer runs", func(context.Context) error {
@@ -113,8 +114,9 @@ func TestRestoreRefusesUnfinishedCopies(t *testing.T) {
 		"rm backup_label":                 "backup_label: no such file",
 		"truncate -s 100 backup_manifest": "backup_manifest: unexpected end",
 		"touch backup.manifest":           "pgBackRest has left",
-		"sed -i 's/^LABEL: .*/LABEL: Barman backup main 1/' backup_label": barmanRecord + " is missing",
-		"mkdir barman_wal; touch " + barmanRecord:                         "which Barman writes last",
+		"sed -i 's/^LABEL: .*/LABEL: Barman backup main 1/' backup_label":                          barmanRecord + " is missing",
+		"sed -i 's/^LABEL: /&Barman backup /' backup_label; echo begin_xlog=0/28 >" + barmanRecord: "from another backup",
+		"mkdir barman_wal; touch " + barmanRecord:                                                  "which Barman writes last",
 	} {
 		g.expect(true, "begin")
 		g.sh(g.tool.restore + "; cd @/data; " + damage)
@@ -147,6 +149,21 @@ func TestRestoreStepByStep(t *testing.T) {
 	g.expect(true, "try --unlock")
 	g.expect(false, "accept", "--accept-loss")
 	g.expect(true, "accept --accept-loss", "WARNING")
+	g.wantRows(1)
+}
+
+func TestRestoreAlongAChosenTimeline(t *testing.T) {
+	pgtest.Long(t)
+	g := backedUpRig(t)
+	g.sql("SELECT pg_create_restore_point('here')")
+	g.changePrimary(true)
+	g.expect(true, "begin")
+	g.sh(g.tool.restore+"; echo 'recovery_target_timeline = 1' >>@/data/"+autoConf, "name", "here")
+	g.expect(true, "try", "WARNING: the recovery has followed timeline 1")
+	g.sh(": >@/agent/" + attemptLogFile) // The pause now has no known reason.
+	g.expect(false, "accept", "run pgproxy restore try")
+	g.expect(true, "try")
+	g.expect(true, "accept", "WARNING")
 	g.wantRows(1)
 }
 

@@ -19,6 +19,26 @@ import (
 // barmanRecord is the file that Barman writes after the base backup, and before the WAL and the recovery settings.
 const barmanRecord = ".barman-recover.info"
 
+var barmanStart = regexp.MustCompile(`(?m)^begin_xlog=(\S+)`)
+
+// hasBarmanRecord reports whether barmanRecord exists, and names no other backup. A server keeps that file, so its later
+// backups contain it.
+func (s *Server) hasBarmanRecord() bool {
+	named := barmanStart.FindStringSubmatch(s.Owner.readText(s.dataFile(barmanRecord)))
+	if named == nil {
+		return exists(s.dataFile(barmanRecord))
+	}
+	recorded, err := cluster.ParseLSN(named[1])
+	start, _ := cluster.ParseLSN(s.backupStart())
+	return err == nil && recorded == start
+}
+
+// backupStart returns the WAL position in backup_label, or "".
+func (s *Server) backupStart() string {
+	start, _, _ := strings.Cut(field(s.Owner.readText(s.dataFile("backup_label")), "START WAL LOCATION"), " ")
+	return start
+}
+
 // pgBackRestMarker returns a file that exists only until pgBackRest has finished a restore, or "".
 func pgBackRestMarker(dataDirectory string) string {
 	for _, name := range []string{"backup.manifest", "global/pg_control.pgbackrest.tmp"} {
@@ -33,13 +53,12 @@ func pgBackRestMarker(dataDirectory string) string {
 // before the first start, which changes those files.
 func (r *Restore) checkFinished(ctx context.Context) error {
 	s := r.server
-	label := field(s.Owner.readText(s.dataFile("backup_label")), "LABEL")
-	byBarman := exists(s.dataFile(barmanRecord))
+	label, byBarman := field(s.Owner.readText(s.dataFile("backup_label")), "LABEL"), s.hasBarmanRecord()
 	switch marker := pgBackRestMarker(s.DataDirectory); {
 	case marker != "":
 		return fmt.Errorf("pgBackRest has left %s", s.dataFile(marker))
 	case strings.HasPrefix(label, "Barman backup ") && !byBarman:
-		return fmt.Errorf("%s is missing; after barman-cloud-restore, which does not write that file, create it yourself", s.dataFile(barmanRecord))
+		return fmt.Errorf("%s is missing or from another backup; after barman-cloud-restore, which does not write it, make it an empty file", s.dataFile(barmanRecord))
 	case byBarman && exists(s.dataFile("barman_wal")) && !s.recovers():
 		return errors.New("recovery.signal is missing, which Barman writes last")
 	}

@@ -110,13 +110,24 @@ func findWriter(places []place) (string, error) {
 			return inside(resolveLinks(absoluteFrom(cmp.Or(cwd, "/"), path)))
 		}
 		copies := slices.Contains(copyPrograms, program) && slices.ContainsFunc(args[1:], names)
-		// pgBackRest takes the directory from its configuration file.
-		restores := program == "pgbackrest" && pgBackRestMarker(places[0].Dir) != "" &&
-			slices.ContainsFunc(args, func(arg string) bool { return arg == "restore" || arg == "restore:local" })
+		restores := program == "pgbackrest" && restoresInto(args, places[0].Dir)
 		// A container can have another directory with the same name.
 		if (copies || restores) && pgproc.SameFile(process+"/root"+places[0].Dir, places[0].Dir) {
 			return fmt.Sprintf("process %d (%q) is still working in the server's directories", pid, program), nil
 		}
 	}
 	return "", err
+}
+
+// restoresInto reports whether pgBackRest with these arguments may write into a data directory, which it usually takes
+// from its configuration file. Without an option to overwrite, it begins only in an empty directory.
+func restoresInto(args []string, dir string) bool {
+	for _, arg := range args {
+		if named, ok := strings.CutPrefix(arg, "--pg1-path="); ok && resolved(named) != dir {
+			return false
+		}
+	}
+	restores := slices.Contains(args, "restore") || slices.Contains(args, "restore:local")
+	overwrites := slices.Contains(args, "--delta") || slices.Contains(args, "--force")
+	return restores && (overwrites || pgBackRestMarker(dir) != "")
 }

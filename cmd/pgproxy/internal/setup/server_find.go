@@ -242,11 +242,12 @@ func rpmServers(root string, pgdata func(unit string) string) (all []*Server) {
 // programsFor returns the programs that have last started a data directory, or else the packaged ones. It returns ""
 // if there is not exactly one choice.
 func programsFor(root, dataDirectory string) string {
-	last, _, _ := strings.Cut(strings.TrimSpace(readText(filepath.Join(dataDirectory, "postmaster.opts"))), ` "`)
+	reader := cmp.Or(ownerOf(resolved(dataDirectory)), controller(dataDirectory))
+	last, _, _ := strings.Cut(strings.TrimSpace(reader.readText(filepath.Join(dataDirectory, "postmaster.opts"))), ` "`)
 	if last = filepath.Join(root, last); filepath.Base(last) == "postgres" && exists(last) {
 		return filepath.Dir(last)
 	}
-	version := cmp.Or(strings.TrimSpace(readText(filepath.Join(dataDirectory, "PG_VERSION"))), "*")
+	version := cmp.Or(strings.TrimSpace(reader.readText(filepath.Join(dataDirectory, "PG_VERSION"))), "*")
 	found := slices.Concat(glob(root, "usr/lib/postgresql/"+version+"/bin/postgres"), glob(root, "usr/pgsql-"+version+"/bin/postgres"))
 	if len(found) == 0 {
 		found = glob(root, "usr/bin/postgres")

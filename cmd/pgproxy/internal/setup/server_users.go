@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/pgproxy/pgproxy/internal/volumes"
 )
 
 // packageUser is the operating system user and the superuser of PostgreSQL's packages, and the user in pgproxy.service.
@@ -66,6 +68,19 @@ func (s *Server) findUser(ctx context.Context, given string) (err error) {
 		return errors.New("PostgreSQL cannot run as root; check --os-user")
 	case owner != strconv.Itoa(s.Owner.UID) && exists(filepath.Join(s.DataDirectory, "PG_VERSION")):
 		return fmt.Errorf("%s does not belong to the user %s; check its owner and --os-user", s.DataDirectory, s.User)
+	case given == "":
+		return s.checkOwnChoice()
+	}
+	return nil
+}
+
+// checkOwnChoice returns an error if a third user has chosen the data directory, and with it the user of the server.
+func (s *Server) checkOwnChoice() error {
+	links := slices.DeleteFunc(slices.Concat(volumes.Way(s.DataDirectory), volumes.Way(s.ConfigFile)), func(path string) bool { return resolved(path) == path })
+	for _, path := range append(links, resolved(s.ConfigFile)) {
+		if id := ownerOf(path).UID; id != 0 && id != s.Owner.UID {
+			return fmt.Errorf("%s belongs to neither root nor %s; if the server runs as %[2]s, add --os-user %[2]s", path, s.User)
+		}
 	}
 	return nil
 }
