@@ -67,6 +67,9 @@ func asPostgres() (int, error) {
 			args = append(args, a)
 		}
 	}
+	if counters := os.Getenv("PGPROXY_TEST_COUNTERS"); counters != "" { // make cover lets every user write there.
+		args = append(args, "-test.gocoverdir="+counters)
+	}
 	cmd := exec.Command(binary, args...)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{
