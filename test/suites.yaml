@@ -250,7 +250,7 @@ suites:
     needs: deps-test
     folders: $sessions $routing proxy/testdata/wire/...
     steps:
-      - {test: test/transparency test/differential test/drivers, with: [race]}
+      - {test: test/transparency test/differential test/drivers, skip: ^TestConnectingPage$, with: [race]}
 
   - name: robustness
     about: clients that stall, vanish, flood or send malformed messages
@@ -390,7 +390,7 @@ suites:
     needs: build deps-test
     folders: $sessions
     steps:
-      - {test: test/transparency test/drivers test/differential, env: PGPROXY_TEST_TUNED=1}
+      - {test: test/transparency test/drivers test/differential, skip: ^TestConnectingPage$, env: PGPROXY_TEST_TUNED=1}
 
   - name: setups
     about: routing, routes, the operator's commands, several clusters, load balancers and cloud set-ups
@@ -635,6 +635,15 @@ suites:
     folders: packaging/site/... scripts/site...
     steps:
       - test: test/site
+
+  - name: connecting
+    about: the snippets of docs/connecting.md, with five drivers
+    stage: change
+    takes: 30s
+    needs: build deps-frameworks
+    folders: proxy/admission
+    steps:
+      - {test: test/drivers, run: ^TestConnectingPage$}
 
   - name: vulnerabilities
     about: known vulnerabilities that pgproxy can reach; make release checks this too

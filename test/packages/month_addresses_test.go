@@ -1,6 +1,28 @@
 package packages
 
-import "strings"
+import (
+	"strings"
+	"time"
+)
+
+// newVirtualIP changes the virtual IP, and then changes it back for the other tasks.
+func (s *site) newVirtualIP() {
+	p := readProcedure(s.t, "administration.md", "Add, change or remove a virtual IP")
+	for _, change := range []struct{ from, to string }{{"10.77.0.100", "10.77.0.101"}, {"10.77.0.101", "10.77.0.100"}} {
+		entry := "vip:\n" + p.step(1, "10.77.0.101", change.to)
+		s.extendAll(entry)
+		s.hosts["h1"].awaitOutput(p.step(2), change.to+"/24 on h")
+		s.writer.redirect(change.to)
+		for _, name := range s.holderLast(change.from) {
+			m := s.hosts[name]
+			m.edit(func(file document) { file["vip"] = m.parse(entry)["vip"] })
+		}
+		s.each(func(m *machine) {
+			m.wait("the old address is gone", "", "! grep -q '"+change.from+"$' /proc/net/fib_trie")
+		})
+		s.writer.AwaitWrite(time.Now())
+	}
+}
 
 func (s *site) newAddress() {
 	p := readProcedure(s.t, "networks.md", "Change the address of a host")

@@ -35,6 +35,7 @@ var tasks = []task{
 	{name: "replace", do: (*site).replaceHost, disconnects: true},
 	{name: "two hosts lost", do: (*site).loseTwoHosts, disconnects: true},
 	{name: "certificate", do: (*site).replaceCertificate},
+	{name: "new virtual IP", do: (*site).newVirtualIP, disconnects: true},
 	{name: "new address", do: (*site).newAddress, disconnects: true},
 	{name: "new network", do: (*site).newNetwork, disconnects: true},
 }

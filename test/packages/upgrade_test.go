@@ -58,7 +58,10 @@ func TestUpgradeCluster(t *testing.T) {
 	h1 := c.hosts["h1"]
 
 	w := startWriter(t, client)
-	for _, name := range c.holderLast() {
+	if !testing.Short() {
+		c.upgradeAndGoBack(earlier)
+	}
+	for _, name := range c.holderLast("10.77.0.100") {
 		c.hosts[name].upgrade()
 		c.hosts[name].awaitHealthy("h1")
 		w.AwaitWrite(time.Now())
@@ -86,11 +89,27 @@ func TestUpgradeAlone(t *testing.T) {
 	m.upgrade()
 }
 
-// holderLast returns the names of the hosts, ending with the one that has the virtual IP.
-func (c cluster) holderLast() []string {
+// upgradeAndGoBack upgrades all hosts but one, and then returns them to the earlier package.
+func (c cluster) upgradeAndGoBack(earlier []byte) {
+	p, upgraded := readProcedure(c.t, "upgrades.md", "Going back during an upgrade"), c.holderLast("10.77.0.100")[:2]
+	for _, name := range upgraded {
+		c.hosts[name].upgrade()
+		c.hosts[name].awaitHealthy("h1")
+	}
+	for _, name := range upgraded {
+		m := c.hosts[name]
+		m.put(earlier)
+		m.follow("", "mkdir old; mv "+downloaded+" old\n"+p.step(1)+p.step(2))
+		m.awaitOutput(p.step(3), "^"+name+`\b.* 0\.9\.0`)
+		m.awaitHealthy("h1")
+	}
+}
+
+// holderLast returns the names of the hosts, ending with the one that has a virtual IP.
+func (c cluster) holderLast(ip string) []string {
 	c.t.Helper()
 	for _, order := range [][]string{{"h3", "h2", "h1"}, {"h3", "h1", "h2"}, {"h2", "h1", "h3"}} {
-		if c.hosts[order[2]].hasVirtualIP() {
+		if c.hosts[order[2]].hasAddress(ip) {
 			return order
 		}
 	}
@@ -98,8 +117,10 @@ func (c cluster) holderLast() []string {
 	return nil
 }
 
-func (m *machine) hasVirtualIP() bool {
-	_, err := m.try("", "grep -q '10.77.0.100$' /proc/net/fib_trie")
+func (m *machine) hasVirtualIP() bool { return m.hasAddress("10.77.0.100") }
+
+func (m *machine) hasAddress(ip string) bool {
+	_, err := m.try("", "grep -q '"+ip+"$' /proc/net/fib_trie")
 	return err == nil
 }
 
