@@ -77,8 +77,7 @@ func (v *fixedView) Kept(string) time.Duration { return v.lease.Abs() }
 func (*fixedView) Tenure() uint64              { return 0 }
 
 // TestReadsFollowThePrimaryAtOnce changes the cluster state or grants a lease, and routes a read before the routing
-// is updated. The read must not go to a primary that is down or paused, and must see the writes of one that the
-// pools already use.
+// is updated. The read must not go to a primary that is down or paused, and must always see the last write.
 func TestReadsFollowThePrimaryAtOnce(t *testing.T) {
 	open, down, paused := testState("h:1", "h:2"), testState("h:1", "h:2"), testState("h:1", "h:2")
 	down.Backends[0].Status = cluster.StatusDown
@@ -86,14 +85,13 @@ func TestReadsFollowThePrimaryAtOnce(t *testing.T) {
 	for name, c := range map[string]struct {
 		before, after fixedView
 		standby       string // the choice of a session that prefers the primary
-		needsWrites   bool   // a standby must have replayed the last write
 	}{
-		"declared down": {fixedView{&open, time.Hour}, fixedView{&down, time.Hour}, "h2", false},
-		"paused":        {fixedView{&open, time.Hour}, fixedView{&paused, time.Hour}, "h2", true},
-		"declared up":   {fixedView{&down, time.Hour}, fixedView{&open, time.Hour}, "", true},
-		"suspended":     {fixedView{&open, -time.Second}, fixedView{&open, -time.Second}, "", true},
-		"given up":      {fixedView{&open, -time.Second}, fixedView{&open, 0}, "h2", false},
-		"lease granted": {fixedView{&open, 0}, fixedView{&open, time.Hour}, "", true},
+		"declared down": {fixedView{&open, time.Hour}, fixedView{&down, time.Hour}, "h2"},
+		"paused":        {fixedView{&open, time.Hour}, fixedView{&paused, time.Hour}, "h2"},
+		"declared up":   {fixedView{&down, time.Hour}, fixedView{&open, time.Hour}, ""},
+		"suspended":     {fixedView{&open, -time.Second}, fixedView{&open, -time.Second}, ""},
+		"given up":      {fixedView{&open, -time.Second}, fixedView{&open, 0}, "h2"},
+		"lease granted": {fixedView{&open, 0}, fixedView{&open, time.Hour}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg, view := testConfig(t), c.before
@@ -109,8 +107,8 @@ func TestReadsFollowThePrimaryAtOnce(t *testing.T) {
 			if got := env.Choose("", lb.ToAny); got != c.standby {
 				t.Errorf("standby for the read: got %q, want %q", got, c.standby)
 			}
-			if got := env.LastWrite(lb.Tables{}) != 0; got != c.needsWrites {
-				t.Errorf("a standby needs the last write: got %v, want %v", got, c.needsWrites)
+			if got, want := env.LastWrite(lb.Tables{}), env.Mark()+1; got != want {
+				t.Errorf("LastWrite = %d, want %d", got, want)
 			}
 		})
 	}
