@@ -20,13 +20,16 @@ const (
 	reloadDropIn     = "/etc/systemd/system/postgresql.service.d/pgproxy.conf"
 )
 
-// reloadAll makes Debian's postgresql.service reload every running cluster. By itself, it reaches only those that
-// run in their own unit. The command names no version, so that it outlasts a major upgrade.
-const reloadAll = `# Written by pgproxy. A server that pgproxy has started does not run in the unit postgresql@.service.
+// reloadAll returns the drop-in that makes Debian's postgresql.service reload every running cluster of the server's user.
+// By itself, it reaches only those that run in their own unit. The command names no version, so that it outlasts a major
+// upgrade. It runs as that user, who chooses which files it reads.
+func (s *Server) reloadAll() string {
+	return `# Written by pgproxy. A server that pgproxy has started does not run in the unit postgresql@.service.
 [Service]
-ExecReload=/bin/sh -ec 'pg_lsclusters -h | while read -r version name port status rest; do ` +
-	`case $$status in online*) pg_ctlcluster --skip-systemctl-redirect "$$version" "$$name" reload ;; esac; done'
+ExecReload=/sbin/runuser -u ` + s.User + ` -- /bin/sh -ec 'pg_lsclusters -h | while read -r version name port status owner rest; do ` +
+		`case $$status/$$owner in online*/"$$USER") pg_ctlcluster --skip-systemctl-redirect "$$version" "$$name" reload ;; esac; done'
 `
+}
 
 // writableDirectories returns the directories that ProtectSystem covers, but that the service must write to. The agent
 // edits hbaFile unless that is "", and builds a new copy of the data directory next to the old one.
@@ -145,7 +148,7 @@ func (s *Server) dropIns(hbaFile string) (all []dropIn) {
 		all = append(all, dropIn{serviceDropIn, text, "let the service write to " + strings.Join(dirs, " and ")})
 	}
 	if s.StartFile != "" {
-		all = append(all, dropIn{reloadDropIn, reloadAll, `keep "systemctl reload postgresql" working`})
+		all = append(all, dropIn{reloadDropIn, s.reloadAll(), `keep "systemctl reload postgresql" working`})
 	}
 	return all
 }
