@@ -212,12 +212,13 @@ suites:
     about: all tests of most packages, with the race detector, and those of the rigs
     stage: release
     takes: 14m
-    needs: build deps-test deps-failover deps-restore
+    needs: build deps-test deps-failover
     folders: go.mod go.sum
     steps:
       - test: >-
           health pcp/... bench cmd/... configs/... failover/... internal/... lb proxy/... watchdog/...
           -proxy -proxy/session -failover/agent -watchdog -internal/testing/... -cmd/pgproxy-demo
+        skip: ^TestDrawnRestores$
         with: [race]
       # The timers of a synctest bubble share one context of the race detector, which can crash if two threads run them
       # at once (Go 1.26). The watchdog's tests have enough timers for that, so they get one thread.
@@ -326,6 +327,18 @@ suites:
     folders: $setup $packaging internal/hook scripts/sign-release.sh
     steps:
       - {test: test/packages, skip: ^TestMonth|^TestFrom|^TestMajor|^TestLives}
+
+  - name: restores
+    about: drawn restores with pgBackRest, Barman and pg_basebackup, on PostgreSQL 13 to 19
+    stage: release
+    takes: 3m
+    needs: deps-failover deps-restore postgresql-13 postgresql-14 postgresql-16 postgresql-17 postgresql-18 postgresql-19
+    folders: internal/pgwal internal/pgproc cmd/pgproxy/internal/setup/restore...
+    steps:
+      - test: cmd/pgproxy/internal/setup
+        run: ^TestDrawnRestores$
+        with: [memory]
+        flags: -restores 36 -postgres "$(printf '%s\n' "$PWD"/bin/postgresql-1[346789]/bin | paste -sd,)"
 
   - name: short-setups
     about: short runs of clients, of two clusters, of epoll and of real DRBD
@@ -660,7 +673,7 @@ suites:
     takes: 20m
     needs: build deps-test
     steps:
-      - {test: test/differential, run: TestRandom, flags: -random 200s -seed 0 -restarts}
+      - {test: test/differential, run: TestRandom|TestInterventionsDrawn, flags: -random 200s -seed 0 -restarts}
 
   - name: fuzz
     about: every fuzz target for a minute

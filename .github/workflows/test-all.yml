@@ -34,6 +34,6 @@ jobs:
         with:
           fetch-depth: 0 # the upgrade tests build earlier releases
       - run: git config --global --add safe.directory "$PWD"
-      - if: contains(fromJSON('["helm", "conversion", "more-versions", "site"]'), matrix.part) || startsWith(matrix.part, 'major') || endsWith(matrix.part, 'lives')
+      - if: contains(fromJSON('["helm", "conversion", "more-versions", "restores", "site"]'), matrix.part) || startsWith(matrix.part, 'major') || endsWith(matrix.part, 'lives')
         uses: mamba-org/setup-micromamba@v2
       - run: make test-all PART=${{ matrix.part }}
