@@ -121,8 +121,9 @@ part-%: runner
 parts: runner ## list the parts of test-all
 	@$(SUITES) -parts release change search
 
+# A PART in the environment must not shorten the list.
 test-release: runner ## run the parts of test-all that every release must pass, without a second try
-	@$(SUITES) $(or $(PART),release)
+	@$(SUITES) $(or $(if $(filter command,$(origin PART)),$(PART)),release)
 
 release-parts: runner ## list the parts of test-release
 	@$(SUITES) -parts release

@@ -18,7 +18,8 @@ postgresql-%:
 	scripts/postgres-version.sh $* bin/postgresql-$*
 
 # The oldest and the newest released PostgreSQL. CONTRIBUTING.md says where the other versions are tested.
-OTHERS = 13 18
+OTHERS ?= 13 18
+OTHER_VERSIONS = $(OTHERS:%=$(CURDIR)/bin/postgresql-%/bin)
 other-versions: $(OTHERS:%=postgresql-%)
 
 # The tests boot a clean Debian from bin/debian in a namespace.

@@ -91,7 +91,7 @@ suites:
       # The slowest packages start first, so that they do not run alone at the end.
       - test: >-
           proxy test/transparency watchdog test/operations health pcp/... bench cmd/... configs/... failover/...
-          internal/... lb proxy/... watchdog/... test/document test/failover/measure
+          internal/... lb proxy/... watchdog/... test/document test/failover/measure test/site
           -failover/agent -internal/testing/... -internal/archtest
         skip: $session_simulations
         with: [short, memory]
@@ -359,7 +359,7 @@ suites:
     needs: deps-test deps-failover other-versions
     folders: $agent $programs
     steps:
-      - shell: make test-versions QUICK=-short VERSIONS="$PWD/bin/postgresql-13/bin $PWD/bin/postgresql-18/bin"
+      - shell: make test-versions QUICK=-short VERSIONS='$(OTHER_VERSIONS)'
         with: [memory]
 
   - name: short-chaos
@@ -443,7 +443,7 @@ suites:
     needs: deps-test deps-failover other-versions
     folders: $programs
     steps:
-      - shell: make test-versions VERSIONS="$PWD/bin/postgresql-13/bin $PWD/bin/postgresql-18/bin"
+      - shell: make test-versions VERSIONS='$(OTHER_VERSIONS)'
 
   - name: more-versions
     about: short runs on PostgreSQL 14, 16 and 19, and an upgrade to 19
@@ -458,6 +458,11 @@ suites:
       - {test: test/transparency, with: [short, memory], env: PGPROXY_POSTGRES=$PWD/bin/postgresql-16/bin}
       - {test: test/transparency, with: [short, memory], env: PGPROXY_POSTGRES=$PWD/bin/postgresql-19/bin}
       - {test: test/packages, run: ^TestMajorNewest}
+      # These tests need a new version. The first step has them too, but make test-changed cannot see that.
+      - test: failover/agent test/routing
+        run: ^Test(ConflictSlot|RepackSlot|FailoverSlots|TransactionTimeout|Postgres19)
+        env: PGPROXY_POSTGRES=$PWD/bin/postgresql-19/bin
+        flags: -p 1
 
   - name: clients
     about: what four drivers see of failovers and switchovers

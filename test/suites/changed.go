@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"path"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -28,7 +29,7 @@ func changedFiles(base string) ([]string, error) {
 
 // concerned returns the jobs that test the changed files, shortest first, and the files that no suite tests.
 func (t *tree) concerned(table []suite, base string, files []string) (jobs []job, untested []string) {
-	whole, some := map[string]bool{}, map[string]map[*test]bool{}
+	whole, some := editedSuites(table, base), map[string]map[*test]bool{}
 	members := map[string]map[*test]bool{}
 	for _, s := range table {
 		members[s.Name], some[s.Name] = t.testsIn(s), map[*test]bool{}
@@ -65,6 +66,20 @@ func (t *tree) concerned(table []suite, base string, files []string) (jobs []job
 	}
 	slices.SortStableFunc(jobs, func(a, b job) int { return cmp.Compare(a.Takes, b.Takes) })
 	return jobs, untested
+}
+
+// editedSuites returns the suites whose commands are new or differ from those at the commit base.
+func editedSuites(table []suite, base string) map[string]bool {
+	edited := map[string]bool{}
+	text, err := output("git", "show", base+":"+tableFile)
+	if err != nil {
+		return edited // That commit has no table.
+	}
+	before, _ := parseTable([]byte(text)) // If it is invalid, every suite counts as new.
+	for _, s := range table {
+		edited[s.Name] = !slices.ContainsFunc(before, func(old suite) bool { return old.Needs == s.Needs && reflect.DeepEqual(old.Steps, s.Steps) })
+	}
+	return edited
 }
 
 func isPage(file string) bool { return path.Ext(file) == ".md" && !isTestdata(file) }
@@ -119,7 +134,7 @@ func (t *tree) readers(base, file string) map[*test]bool {
 	case isPage(file):
 		// The tests of this package name pages only as examples.
 		return t.testsUsing(func(d *declaration) bool { return d.reads(file) && path.Dir(d.file) != "test/suites" })
-	case isTestFile(file):
+	case isTestFile(file) && t.moduleOf(owner) == ".": // Lint compiles the other tests, but not in a nested module.
 		return t.editedTests(base, file)
 	case support.match(owner):
 		users := t.users(owner)
@@ -139,7 +154,8 @@ func (t *tree) editedTests(base, file string) map[*test]bool {
 		return tests
 	}
 	for _, d := range p.declarations {
-		if d.file != file || slices.ContainsFunc(before, func(old *declaration) bool { return old.text == d.text }) {
+		same := func(old *declaration) bool { return old.text == d.text && reflect.DeepEqual(old.build, d.build) }
+		if d.file != file || slices.ContainsFunc(before, same) {
 			continue
 		}
 		users := t.testsUsing(func(other *declaration) bool { return other == d })

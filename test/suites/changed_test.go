@@ -13,7 +13,7 @@ const exampleTable = `
 names: {core: lb}
 suites:
   - {name: hosts, about: all, stage: release, takes: 9m, needs: build, folders: $core systemd/..., steps: [{test: test/hosts}, {shell: make chaos}]}
-  - {name: quick, about: all, stage: commit, takes: 1m, folders: $core pcp, steps: [{test: lb, with: [short]}]}
+  - {name: quick, about: all, stage: commit, takes: 1m, folders: $core pcp test/suites.yaml, steps: [{test: lb, with: [short]}]}
 `
 
 const exampleTests = `package hosts
@@ -73,6 +73,9 @@ func TestChangeSelects(t *testing.T) {
 		{"a new test in the product", "lb/new_test.go", "package lb\nfunc TestNew() {}", "quick: only TestNew in lb"},
 		{"testdata", "lb/testdata/script.txt", "text", "quick: only TestLinks, TestRoute in lb"},
 		{"a rig's import", "internal/testing/await/await.go", "package await\n", "hosts: only TestBoot, TestOther, TestRestore in test/hosts"},
+		{"a build tag", hostTests, "//go:build !race\n\n" + exampleTests, "hosts: only TestBoot, TestOther, TestRestore in test/hosts"},
+		{"a suite's command", tableFile, strings.Replace(exampleTable, "make chaos", "make soak", 1), "quick: all; hosts: all"},
+		{"a suite's duration", tableFile, strings.Replace(exampleTable, "9m", "8m", 1), "quick: all"},
 		{"the license", "LICENSE", "text", "these changed files select no suite: LICENSE\n"},
 	} {
 		t.Run(c.what, func(t *testing.T) {
@@ -113,5 +116,16 @@ func TestPageRunsOnlyItsReaders(t *testing.T) {
 	want := []string{"make -s -j1 build", "bin/tools/secondtry -vet=off -count=1 -p 3 -timeout 40m -run '^(TestRestore)$' ./test/hosts"}
 	if !slices.Equal(got, want) {
 		t.Errorf("commands = %q, want %q", got, want)
+	}
+}
+
+func TestUnpackedArchiveHasItsTests(t *testing.T) {
+	example(t)
+	write(t, "bin/debian/foreign_test.go", "package foreign\nfunc TestForeign() {}")
+	if err := os.RemoveAll(".git"); err != nil {
+		t.Fatal(err)
+	}
+	if _, tree := read(t); len(tree.tests) != 5 {
+		t.Errorf("found %d tests in %q, want 5", len(tree.tests), tree.files)
 	}
 }

@@ -121,12 +121,16 @@ func (p patterns) match(paths ...string) (included bool) {
 	return included
 }
 
-// readTable reads the table, and replaces each $name in it by the value from its section "names".
 func readTable() ([]suite, error) {
 	text, err := os.ReadFile(tableFile)
 	if err != nil {
 		return nil, fmt.Errorf("read the table of suites: %w", err)
 	}
+	return parseTable(text)
+}
+
+// parseTable replaces each $name in the table by the value from its section "names".
+func parseTable(text []byte) ([]suite, error) {
 	var table struct {
 		Names  map[string]string
 		Suites []suite

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"go/parser"
 	"go/token"
+	"io/fs"
 	"maps"
 	"os"
 	"os/exec"
@@ -32,8 +33,27 @@ type pkg struct {
 	declarations         []*declaration // of the test files
 }
 
+// sourceFiles returns the files that git does not ignore. In an unpacked archive, it leaves out what make creates.
+func sourceFiles() (files []string, err error) {
+	if _, err := os.Stat(".git"); err == nil {
+		return gitFiles("ls-files", "-z", "--cached", "--others", "--exclude-standard")
+	}
+	err = fs.WalkDir(os.DirFS("."), ".", func(file string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case !entry.IsDir():
+			files = append(files, file)
+		case file == "bin", file == "dist", entry.Name() == "node_modules":
+			return fs.SkipDir
+		}
+		return nil
+	})
+	return files, err
+}
+
 func readTree() (*tree, error) {
-	files, err := gitFiles("ls-files", "-z", "--cached", "--others", "--exclude-standard")
+	files, err := sourceFiles()
 	if err != nil {
 		return nil, err
 	}
