@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -78,4 +79,28 @@ func TestForeignSurvives(t *testing.T) {
 		t.Errorf("the old directory: %v", err)
 	}
 	check(map[string]int{"dumps/sunday": maxConfigFileSize + 1, "log/today": 3, "log/today.before": 7})
+}
+
+// TestRescueUserFiles checks that the user's files leave a directory that is about to be removed, and replace no other file.
+func TestRescueUserFiles(t *testing.T) {
+	root := t.TempDir()
+	for name, text := range map[string]string{
+		"from/base/1": "table", "from/log/new": "new", "from/log/both": "later", "from/log/same": "same",
+		"to/log/both": "earlier", "to/log/same": "same",
+	} {
+		path := filepath.Join(root, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := rescueUserFiles(root+"/from", root+"/to"); err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]string{
+		"base/1": "", "log/new": "new", "log/both": "earlier", "log/both.before": "later", "log/same": "same", "log/same.before": "",
+	} {
+		if got, _ := os.ReadFile(filepath.Join(root, "to", name)); string(got) != want {
+			t.Errorf("%s contains %q, want %q", name, got, want)
+		}
+	}
 }
