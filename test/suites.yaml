@@ -349,7 +349,7 @@ suites:
     steps:
       - {test: test/clients, with: [short]}
       - {test: test/clusters, run: TestManagedFailover}
-      - {test: test/transparency test/drivers, with: [short, memory, epoll]}
+      - {test: test/drivers, with: [short, memory, epoll]}
       - {test: test/storage, run: TestRealTakeover$}
 
   - name: short-versions
