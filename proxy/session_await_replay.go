@@ -64,6 +64,7 @@ func (s *clientSession) beginSampleWait() {
 		w.mark, w.lateAfter = s.env.Mark(), maxSampleWait
 		w.mayLeave = s.env.awaitedStandby != "" && w.timeout == maxSampleWait
 	}
+	s.limitQueuedWait()
 	if !w.running && !s.over() {
 		w.running = true
 		ctx := s.context()
@@ -82,6 +83,7 @@ func (s *clientSession) endSampleWait() {
 		s.cluster.LateStandbys.Add(standby, now)
 	}
 	w.since, s.env.awaitedStandby = 0, ""
+	s.limitQueuedWait()
 }
 
 // awaitSamples runs while reads wait for a standby to catch up. It lets the session's state machine retry the

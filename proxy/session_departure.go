@@ -33,7 +33,11 @@ type departureState struct {
 // lease. s.mu must be held.
 func (s *clientSession) holdsInput() bool {
 	core := s.mu.core
-	if s.mu.draining && (core.Queued() || s.mu.attaching == session.None && core.KeepsIdle() && core.Busy() == session.None && core.AwaitsServer()) {
+	if s.queuedForPrimary() {
+		return true
+	}
+	keepsIdle := s.mu.draining && s.mu.attaching == session.None && core.KeepsIdle()
+	if keepsIdle && core.Busy() == session.None && core.AwaitsServer() {
 		return true
 	}
 	return s.suspendsOutput() || s.io.inputBlocked && (s.addrDraining() || s.awaitsLease())

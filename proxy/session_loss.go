@@ -22,7 +22,9 @@ type lostConn struct {
 // serverLost detaches and closes a server connection that has failed or lost its lease, and informs the
 // session core. s.mu must be held.
 func (s *clientSession) serverLost(slot session.Slot, sv *attachedConn) {
-	s.dropServer(slot, sv, s.lossOf(sv))
+	if !sv.closed { // Otherwise examineLoss does that, when it knows whether the statement may run again.
+		s.dropServer(slot, sv, s.lossOf(sv))
+	}
 }
 
 // lossOf returns the kind of loss for a connection whose server may have stopped. The processes of such a server exit one
@@ -77,7 +79,7 @@ func (s *clientSession) examineLoss(ctx context.Context, sv *attachedConn) {
 		case running:
 			s.dropServer(sv.slot, sv, session.LossPlain)
 		default:
-			s.serverLost(sv.slot, sv)
+			s.dropServer(sv.slot, sv, s.lossOf(sv))
 		}
 	})
 }

@@ -104,11 +104,16 @@ func (s *clientSession) releasePromotedStandby() {
 	}
 }
 
+// queuedForPrimary reports whether the core holds a statement back because the primary cannot take it. s.mu must be held.
+func (s *clientSession) queuedForPrimary() bool {
+	return (s.mu.draining || s.mu.sampleWait.since != 0) && s.mu.core.Queued()
+}
+
 // limitQueuedWait starts or stops the timer that fails statements after they have waited hold.timeout for a
-// paused or draining primary. It covers statements that wait inside the session, for example because the
+// paused, draining or absent primary. It covers statements that wait inside the session, for example because the
 // session is pinned to its connection. Those that wait in the pool are timed by the pool. s.mu must be held.
 func (s *clientSession) limitQueuedWait() {
-	switch waits := s.mu.draining && s.mu.core.Queued() && !s.over(); {
+	switch waits := s.queuedForPrimary() && !s.over(); {
 	case !waits:
 		s.stopPauseTimer()
 	case s.mu.pauseTimer == nil:

@@ -55,7 +55,7 @@ func (u *Upstream) leaveBlockedStandby(name string, o cluster.Observation) {
 				return
 			}
 			if slices.Contains(o.LockWaiters, sv.serverConn.PID) && s.mu.core.CanRetryRead() {
-				s.serverLost(session.Standby, sv)
+				s.dropServer(session.Standby, sv, session.LossOwn)
 			} else {
 				s.parkTx(sv)
 			}

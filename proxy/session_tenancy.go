@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/pgproxy/pgproxy/lb"
-	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
@@ -20,8 +19,8 @@ func (e *sessionEnv) SettingsRead(sql []byte) ([]lb.SettingRead, bool) {
 
 // SchemaRound implements session.Tenancy.
 func (e *sessionEnv) SchemaRound() uint64 {
-	if e.cluster.Availability() == upstream.PrimaryAbsent {
-		return 0 // no position can be sampled, and the standbys must keep serving reads
+	if e.PrimaryAbsent() {
+		return e.database.LastSeenWriteTo(lb.Tables{Known: true, Schema: true})
 	}
 	return e.database.SchemaRound()
 }

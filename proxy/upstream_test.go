@@ -110,6 +110,10 @@ func TestReadsFollowThePrimaryAtOnce(t *testing.T) {
 			if got, want := env.LastWrite(lb.Tables{}), env.Mark()+1; got != want {
 				t.Errorf("LastWrite = %d, want %d", got, want)
 			}
+			env.NoteWrites([]lb.Tables{{Shared: true}})
+			if got, want := env.SchemaRound(), env.Mark()+1; got != want {
+				t.Errorf("after a change of roles, SchemaRound = %d, want %d", got, want)
+			}
 		})
 	}
 }

@@ -21,6 +21,7 @@ const (
 	LossPlain    Loss = iota // the cause is unknown or unrelated to the session
 	LossExpected             // the loss is no new failure, so it does not count as a second one
 	LossCrash                // the connection's own process has crashed
+	LossOwn                  // pgproxy has closed a working connection, so the loss does not count at all
 )
 
 // Warning is a server's announcement that it closes a connection.
@@ -52,7 +53,7 @@ func (s *server) noteWarning(body []byte) {
 // limitRepeats applies the two rules to the batches that were in flight on a lost connection, and adapts their error.
 func (x *exchange) limitRepeats(gone *server, loss Loss, l *lossError) {
 	switch replay := &x.replay; {
-	case gone.clientPending == 0:
+	case gone.clientPending == 0, loss == LossOwn:
 	case loss == LossCrash:
 		replay.incomplete, l.crashed = true, true
 	case loss == LossPlain && replay.lostOnce:

@@ -38,7 +38,7 @@ func (c *Core) ServerLost(slot Slot, loss Loss) { c.serverLost(slot, loss, "") }
 // the client's errors, or "" for the default text.
 func (c *Core) closeConn(slot Slot, why string) {
 	c.detached = append(c.detached, Detachment{Slot: slot})
-	c.serverLost(slot, LossExpected, why)
+	c.serverLost(slot, LossOwn, why)
 }
 
 // serverLost empties the slot and replays or fails the batches that were in flight. why is the reason given

@@ -49,3 +49,24 @@ func (pl *router) rerouteToStandby() bool {
 	}
 	return pl.reroute(pl.substitute())
 }
+
+// A transaction that has begun to move cannot return to a standby. If a read in it lacks only WAL, these rules apply:
+//
+//  1. While the primary is absent, the transaction stays, and the read is queued.
+//  2. When there is a primary again, the transaction moves if that cannot cause an error. Otherwise the read stays queued
+//     until its standby has caught up or has been promoted.
+
+// txLacksPrimary reports whether rule 1 applies. If every read must see all writes, no standby can qualify.
+func (pl *router) txLacksPrimary() bool {
+	return pl.exchange.inStandbyTx() && pl.outage() != nil && !pl.env.ReadsAllWrites()
+}
+
+// queuedInTx reports whether the two rules have queued the batch.
+func (pl *router) queuedInTx() bool {
+	return pl.readPosition.metOutage && pl.exchange.inStandbyTx() && !pl.exchange.replayPending()
+}
+
+// noteOutage records that rule 1 has queued the batch, if it applies.
+func (pl *router) noteOutage() {
+	pl.readPosition.metOutage = pl.readPosition.metOutage || pl.txLacksPrimary()
+}

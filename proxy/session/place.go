@@ -34,7 +34,11 @@ type routeFacts struct {
 	// snapshot if Env.ReadsAllWrites is true. None of the writes that the standby lacks may still be running
 	// on the primary.
 	canDelaySnapshot bool
+	noPrimary        bool // a move would only wait for the absent primary (outage.go)
 }
+
+// movesFreely reports whether the transaction can move to the primary without making a statement fail.
+func (f *routeFacts) movesFreely() bool { return !f.answered || (f.movable && !f.timeReported) }
 
 // placement is the routing decision for the queued messages.
 type placement uint8
@@ -77,7 +81,9 @@ func place(f routeFacts) placement {
 		return placeOnStandby
 	case f.standbyTx && f.standbyLags && f.canDelaySnapshot:
 		return placeLater
-	case f.standbyTx && (!f.answered || f.movable && !f.timeReported):
+	case f.noPrimary:
+		return placeLater
+	case f.standbyTx && f.movesFreely():
 		return placeMoved
 	case f.standbyTx && f.standbyLags:
 		return placeLater
@@ -127,6 +133,7 @@ func (pl *router) routeFacts() routeFacts {
 			f.movable, f.needsTime = pl.exchange.movable(), dependsOnTime(pl.input.queued)
 			f.standbyLags = !pl.tooLarge() && b.fitsStandbyTx && !b.readsOnPrimary && !pl.clockSkewed(s.backend)
 			f.canDelaySnapshot = (r.snapshot && !r.answered || pl.env.ReadsAllWrites()) && b.writesRound != InFlight && !pl.primaryOnlyTx()
+			pl.addOutageFacts(&f)
 		}
 	case f.kind <= batchShows:
 		// The standby must have caught up even for a batch that reads no data. The core assumes that the
@@ -135,6 +142,18 @@ func (pl *router) routeFacts() routeFacts {
 		f.standbyFits = s.attached() && pl.caughtUp(s.backend, s.run)
 	}
 	return f
+}
+
+// addOutageFacts applies the rules of outage.go to the facts about a batch that its transaction's standby cannot run now.
+func (pl *router) addOutageFacts(f *routeFacts) {
+	if !f.standbyLags || pl.primaryOnlyTx() || pl.env.ReadsAllWrites() {
+		return
+	}
+	f.noPrimary = pl.txLacksPrimary()
+	f.canDelaySnapshot = f.canDelaySnapshot && !pl.readPosition.metOutage
+	samples := pl.env.Samples()
+	promoted := samples != nil && samples.Primary == pl.exchange.conn(Standby).backend
+	f.standbyFits = promoted && !f.movesFreely()
 }
 
 // route carries out a routing decision (where), and returns the slot to which the queued messages must be
@@ -168,8 +187,12 @@ func (c *Core) route(where placement) Slot {
 				c.env.RequestSample()
 			}
 			c.router.waitForSample(true)
+			c.router.noteOutage()
 		}
 	case placeMoved:
+		if c.router.queuedInTx() {
+			c.router.waitForSample(false)
+		}
 		c.router.noteCause()
 		if c.replayOnPrimary(); !c.exchange.replayPending() {
 			return Primary

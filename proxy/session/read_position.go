@@ -23,6 +23,7 @@ type readPosition struct {
 	// the session can return to the standby.
 	primaryReads, maxPrimaryReads int32
 	waiting                       bool // the queued messages are waiting for a WAL position sample
+	metOutage                     bool // they have waited in their transaction while the primary was absent (outage.go)
 
 	// notified is true if the client has received a notification (NOTIFY) from the primary since a standby
 	// was last known to have caught up.
@@ -129,9 +130,12 @@ func (pl *router) stopWaiting() (again bool) {
 	return false
 }
 
-// readQueued reports whether a read is waiting for a standby to catch up while the primary is draining.
+// readQueued reports whether a read is waiting for a standby to catch up, because the primary cannot take it.
 func (pl *router) readQueued() bool {
-	return pl.draining && pl.readPosition.waiting && !pl.awaitsVisibilityRetry() && len(pl.input.queued) > 0
+	if !pl.draining && !pl.queuedInTx() {
+		return false
+	}
+	return pl.readPosition.waiting && !pl.awaitsVisibilityRetry() && len(pl.input.queued) > 0
 }
 
 // caughtUp reports whether the standby is known to have replayed everything that the session has seen or

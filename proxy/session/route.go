@@ -44,7 +44,7 @@ func (pl *router) addToBatch(m *message) {
 		return
 	}
 	if len(pl.input.queued) == 1 {
-		b.fitsStandbyTx, b.writesRound = true, InFlight
+		b.fitsStandbyTx, b.writesRound, pl.readPosition.metOutage = true, InFlight, false
 	}
 	kind := pl.exchange.kindOf(m)
 	if (kind == batchWrites || b.beginsBalanced) && pl.beginsBalancedTx(m) {
@@ -205,7 +205,9 @@ func (pl *router) chooseRead() Slot {
 			return pl.toStandby(other)
 		}
 		pl.input.batch.candidate = name
-		always := pl.draining || pl.env.ReadsAllWrites() || pl.env.LongPoolWait(pl.readPosition.standby)
+		pl.readPosition.metOutage = pl.txLacksPrimary()
+		noPrimary := pl.draining || pl.readPosition.metOutage
+		always := noPrimary || pl.env.ReadsAllWrites() || pl.env.LongPoolWait(pl.readPosition.standby)
 		inFlight := pl.input.batch.writesRound == InFlight
 		// Waiting cannot help a connection to a server that is not sampled.
 		if pl.input.batch.visibilityFailures == 0 && !pl.sampledElsewhere(name) && pl.readPosition.mustWait(written, inFlight, always) {

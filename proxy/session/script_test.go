@@ -184,7 +184,7 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 			p.take(nil)
 		}
 	case "lost":
-		loss := map[string]Loss{"crash": LossCrash, "expected": LossExpected}[d.CmdArgs[len(d.CmdArgs)-1].Key]
+		loss := map[string]Loss{"crash": LossCrash, "expected": LossExpected, "own": LossOwn}[d.CmdArgs[len(d.CmdArgs)-1].Key]
 		p.core.ServerLost(slot[d.CmdArgs[0].Key], loss)
 		p.take(nil)
 	case "gone":

@@ -2,10 +2,12 @@ package routing
 
 import (
 	"context"
+	"errors"
 	"os/exec"
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
@@ -113,6 +115,67 @@ func TestPrimaryAbsentForHoldTimeout(t *testing.T) {
 	queued("1")
 	for range 4 {
 		wantOutcome(t, connect(t, p), "SELECT max(n) FROM t", "1")
+	}
+}
+
+// TestTransactionsWithoutPrimary checks that a read in a transaction on a lagging standby waits, and then sees the
+// application's write without an error, however the absence of the primary ends.
+func TestTransactionsWithoutPrimary(t *testing.T) {
+	const read = "SELECT max(n) FROM t WHERE now() IS NOT NULL"
+	for _, end := range []string{"hold.timeout", "restart", "promotion"} {
+		t.Run(end, func(t *testing.T) {
+			hold := "3s"
+			if end != "hold.timeout" {
+				pgtest.Long(t)
+				hold = "1m"
+			}
+			f := newFixture(t, "CREATE TABLE t (n int)")
+			p := f.start(t, proxytest.Options{
+				Weights: map[string]int{"h1": 0, "h2": 1, "h3": 0}, Balance: "max_lag: 0s", Health: quick, Operator: true, Metrics: true,
+				Sections: "hold: {timeout: " + hold + "}\n",
+			})
+			awaitOnStandby(t, p, read)
+			begin := func(first string) (conn *pgconn.PgConn) {
+				await.True(t, "a transaction begins on the standby", func() bool {
+					conn = connect(t, p)
+					wantOutcome(t, conn, "BEGIN READ ONLY", "")
+					outcomeOf(t, conn, first)
+					return strings.HasPrefix(outcomeOf(t, conn, "SHOW pgproxy_route"), "standby")
+				})
+				return conn
+			}
+			movable, unmovable, impatient := begin("SELECT 1"), begin("SELECT now()"), begin("SELECT 1")
+			f.pause(t, "h2")
+			wantOutcome(t, connect(t, p), "INSERT INTO t VALUES (1)", "")
+			must(t, f.Primary().AwaitTrue(t.Context(), "SELECT bool_and(flush_lsn >= pg_current_wal_flush_lsn()) FROM pg_stat_replication"))
+			f.killPrimary(t, p)
+			if end == "hold.timeout" {
+				wantOutcome(t, impatient, read, "57P03")
+				wantOutcome(t, impatient, read, "25P02")
+			}
+
+			first, second := beginQuery(t, movable, read), beginQuery(t, unmovable, read)
+			await.Until(t, "both reads are queued", func(ctx context.Context) error {
+				out, err := exec.CommandContext(ctx, binary, "sessions", "-o", "json", "--socket", p.Socket).Output()
+				return errors.Join(err, await.Equal(strings.Count(string(out), `"held"`), 2))
+			})
+			switch end {
+			case "restart":
+				must(t, f.Primary().Start(t.Context()))
+				first("1")
+				f.resume(t, "h2")
+			case "promotion":
+				must(t, f.Server("h2").Promote(t.Context()))
+				first("1")
+			default:
+				f.resume(t, "h2")
+				first("1")
+			}
+			second("1")
+			wantOutcome(t, unmovable, read, "1")
+			wantOutcome(t, movable, "COMMIT", "")
+			wantOutcome(t, unmovable, "COMMIT", "")
+		})
 	}
 }
 
