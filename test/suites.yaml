@@ -116,15 +116,17 @@ suites:
     steps:
       - {test: test/simulation test/work proxy/session, with: [short], env: GOGC=400}
 
-  # The distribution of reads depends on how fast the standbys replay WAL, so no other package runs at the same time.
+  # The distribution of reads depends on how fast the standbys replay WAL, and the interventions have short waits. So no
+  # other package runs at the same time.
   - name: ci-routing
-    about: where reads go
+    about: where reads go, and drawn interventions in pipelined sessions
     stage: ci
     takes: 1m
     needs: build deps-test
     folders: $sessions $routing health
     steps:
-      - {test: test/routing, with: [short]}
+      - {test: test/routing, with: [short, memory]}
+      - {test: test/differential, run: ^TestInterventions$, with: [short, memory]}
 
   - name: ci-failover
     about: the common failures and operations on three hosts
@@ -154,6 +156,7 @@ suites:
       - test: >-
           failover/agent test/robustness test/differential test/drivers test/storage test/routes test/balancer test/cloud
           test/clusters $rig_tests
+        skip: ^TestInterventions$
         with: [short, memory]
 
   - name: ci-races
