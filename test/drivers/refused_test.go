@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -37,31 +39,49 @@ func TestRefused(t *testing.T) {
 	must(t, err)
 	for _, mode := range []string{"session", "transaction"} {
 		proxy := proxytest.StartWith(t, binary, c, proxytest.Options{
-			Operator: true, Watched: true, Sections: "pool: {mode: " + mode + "}\nhold: {timeout: 20ms}\n",
+			Operator: true, Watched: true, Sections: "pool: {mode: " + mode + "}\n",
 		})
 		operator, err := pcp.NewClient(pcp.Target{Socket: proxy.Socket})
 		must(t, err)
 		t.Cleanup(operator.Close)
 		to := target{port: proxy.Port, cluster: c, bin: bin}
 		for name, start := range applications {
-			t.Run(mode+"/"+name, func(t *testing.T) { checkRefusals(t, to, operator, start(t, to)) })
+			t.Run(mode+"/"+name, func(t *testing.T) { checkRefusals(t, to, operator, proxy.Config, start(t, to)) })
 		}
 	}
 }
 
-func checkRefusals(t *testing.T, to target, operator *pcp.Client, app application) {
+// refuseAll makes pgproxy refuse each statement after a moment, until the caller resumes. hold.timeout also limits the
+// logins to the primary, so it is short only during the pause.
+func refuseAll(t *testing.T, operator *pcp.Client, config string) (resume func()) {
+	t.Helper()
+	usual, err := os.ReadFile(config)
+	must(t, err)
+	load := func(text string) {
+		must(t, atomicfile.Write(config, []byte(text), 0o644))
+		_, err := operator.Reload(t.Context())
+		must(t, err)
+	}
+	_, err = operator.Pause(t.Context(), time.Minute, 0, func([]pcp.Session) error { return nil })
+	must(t, err)
+	load(string(usual) + "\nhold: {timeout: 20ms}\n")
+	return func() {
+		load(string(usual))
+		_, err := operator.Resume(t.Context())
+		must(t, err)
+	}
+}
+
+func checkRefusals(t *testing.T, to target, operator *pcp.Client, config string, app application) {
 	const kept, refused = "INSERT INTO tried VALUES ('kept')", "INSERT INTO tried VALUES ('refused')"
 	refuse := func(run func(string) error, statement string) {
 		t.Helper()
-		_, err := operator.Pause(t.Context(), time.Minute, 0, func([]pcp.Session) error { return nil })
-		must(t, err)
+		defer refuseAll(t, operator, config)()
 		if err := run(statement); err == nil {
 			t.Errorf("%s succeeds during a pause, want an error", statement)
 		} else if statement == refused && !strings.Contains(err.Error(), "57P03") {
 			t.Errorf("%s during a pause: %v, want 57P03", statement, err)
 		}
-		_, err = operator.Resume(t.Context())
-		must(t, err)
 	}
 	must(t, app.alone("DELETE FROM tried"))
 	refuse(app.inTransaction, refused)
