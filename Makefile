@@ -78,11 +78,11 @@ suites: runner ## list the test suites with their usual durations
 check: lint runner ## run lint and the tests that need neither root nor an installation
 	@$(SUITES) plain
 
-# A missing server or driver is installed, or the run fails.
+# A missing server or driver is installed, or the run fails. With CI=true, deps-test upgrades PostgreSQL, and once is enough.
 test: ## run lint and the tests that every commit must pass
 	@rm -f bin/second-try
 	$(MAKE) -j2 deps-test build
-	$(MAKE) -j2 lint-aside test-short
+	CI= $(MAKE) -j2 lint-aside test-short
 	@$(TRIED)
 
 test-short: runner

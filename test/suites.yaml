@@ -111,7 +111,7 @@ suites:
   - name: ci-computing
     about: short simulations of clusters and sessions, and the work per statement
     stage: ci
-    takes: 1m
+    takes: 40s
     folders: $decisions $disk $routing proxy/session internal/pgwire
     steps:
       - {test: test/simulation test/work proxy/session, with: [short], env: GOGC=400}
@@ -121,7 +121,7 @@ suites:
   - name: ci-routing
     about: where reads go, and drawn interventions in pipelined sessions
     stage: ci
-    takes: 1m
+    takes: 1m40s
     needs: build deps-test
     folders: $sessions $routing health
     steps:
@@ -131,7 +131,7 @@ suites:
   - name: ci-failover
     about: the common failures and operations on three hosts
     stage: ci
-    takes: 4m
+    takes: 2m30s
     needs: build deps-test deps-failover
     folders: $decisions $members $agent $operator proxy
     steps:
@@ -140,7 +140,7 @@ suites:
   - name: ci-patroni
     about: a frozen leader of real Patroni
     stage: ci
-    takes: 1m
+    takes: 30s
     needs: build deps-patroni
     folders: internal/patroni failover cmd/pgproxy/internal/member
     steps:
@@ -149,7 +149,7 @@ suites:
   - name: ci-servers
     about: the short tests that start many servers, from the agent and the drivers to load balancers and the rigs
     stage: ci
-    takes: 4m
+    takes: 3m
     needs: build deps-test deps-failover
     folders: $sessions $sockets $routing $decisions $members $agent $disk $operator
     steps:
@@ -162,7 +162,7 @@ suites:
   - name: ci-races
     about: pools, event loops and other concurrent packages, with the race detector
     stage: ci
-    takes: 1m
+    takes: 30s
     needs: deps-test
     folders: proxy/pool proxy/backend proxy/netpoll proxy/internal/...
     steps:
@@ -183,7 +183,7 @@ suites:
   - name: ci-packages
     about: installation, upgrade and removal of the deb, and a short life, following the manual
     stage: ci
-    takes: 3m
+    takes: 2m
     needs: build packages-deps
     folders: $setup $packaging cmd/pgproxy internal/cluster
     steps:
@@ -192,7 +192,7 @@ suites:
   - name: ci-newest
     about: a failover, a switchover and a rebuild on the newest released PostgreSQL
     stage: ci
-    takes: 30s
+    takes: 20s
     needs: build deps-failover postgresql-18
     folders: $programs
     steps:
@@ -346,7 +346,7 @@ suites:
   - name: short-setups
     about: short runs of clients, of two clusters, of epoll and of real DRBD
     stage: release
-    takes: 3m
+    takes: 2m30s
     needs: build deps-test deps-failover packages-deps epoll-tool
     folders: proxy proxy/netpoll proxy/pool pcp/pgpool cmd/pgproxy/internal/member $disk
     steps:
