@@ -98,8 +98,9 @@ listen:
   # - `auto`: Use io_uring if the kernel allows it, and epoll otherwise. Most containers forbid
   #   io_uring. `goroutine` is an old name for `auto`.
   driver: auto
-  # The number of event loops. Each loop uses at most one CPU. Unneeded loops increase the CPU
-  # time per transaction. Range: 0 to 64; 0 means one loop for every two CPUs.
+  # The most event loops that serve clients. Each uses at most one CPU. pgproxy begins with one,
+  # doubles their number when one is busy, and reduces it after five calm seconds. It never uses
+  # more loops than CPUs. Range: 0 to 64; 0 means one loop for every two CPUs.
   loops: 0
   # The time that running transactions get to finish when pgproxy shuts down. `pgproxy vip move`
   # also waits this long, but at most 15s. Range: 0 to 24h.

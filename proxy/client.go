@@ -31,7 +31,7 @@ type client struct {
 	// loop is the event loop that serves the session, and sock is the client's socket in that loop. While
 	// they are set, the fields conn and raw both refer to sock. Both are nil for replication and console
 	// clients after authentication, because those use blocking I/O.
-	loop *eventLoop
+	loop atomic.Pointer[eventLoop] // changed under the session's lock; see clientSession.moveTo
 	sock *socket
 
 	// application is the client's application_name, sanitized for display. It does not include the client

@@ -24,8 +24,8 @@ type watchedListener struct {
 	acceptor *admission.Acceptor
 }
 
-// watchListener registers a duplicate of the listener's descriptor with an event loop, and closes the
-// original listener.
+// watchListener registers a duplicate of the listener's descriptor with the first event loop, which is always in
+// use, and closes the original listener.
 func (s *Server) watchListener(from net.Listener, a *admission.Acceptor) (admission.Listener, error) {
 	sc, ok := from.(syscall.Conn)
 	if !ok {
@@ -37,7 +37,7 @@ func (s *Server) watchListener(from net.Listener, a *admission.Acceptor) (admiss
 	}
 	_ = from.Close() // otherwise the Go runtime's poller would also wake up for each connection
 	w := &watchedListener{acceptor: a}
-	if err := s.leastLoadedLoop().Add(&w.conn, fd, w); err != nil {
+	if err := s.loops[0].Add(&w.conn, fd, w); err != nil {
 		return nil, err
 	}
 	return &w.conn, nil
@@ -130,7 +130,8 @@ func (c *startingConn) Secure(ctx context.Context, config *tls.Config, read []by
 func (s *Server) admitAuthenticated(ctx context.Context, a *admission.Client) (serve func(inLoop bool), err error) {
 	conn := a.Conn.(*startingConn)
 	k := conn.socket
-	c := &client{ClientInfo: a.ClientInfo, conn: k, raw: k, sock: k, loop: conn.loop, application: a.AppName, sentAppName: a.SentAppName()}
+	c := &client{ClientInfo: a.ClientInfo, conn: k, raw: k, sock: k, application: a.AppName, sentAppName: a.SentAppName()}
+	c.loop.Store(conn.loop)
 	g := a.Route.(*gate)
 	u := g.upstream
 	if g.period != s.loginPeriod.Load() {

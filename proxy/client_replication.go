@@ -128,7 +128,8 @@ func (c *client) unwatch(keepalive admission.KeepaliveConfig) error {
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		_ = tcp.SetKeepAliveConfig(keepalive.Net())
 	}
-	c.loop, c.sock, c.conn, c.raw = nil, nil, conn, conn
+	c.loop.Store(nil)
+	c.sock, c.conn, c.raw = nil, conn, conn
 	if k.tls != nil {
 		c.conn = k.tls
 	}

@@ -21,8 +21,8 @@ func (c *client) request() *pool.Request {
 	of := pool.User{Database: c.Database, Name: by.User, Replication: c.Replication != pgwire.ReplicationNone, Route: c.currentRoute().ID, Mode: c.poolMode()}
 	q := pool.Requester{User: of, Since: c.Asked, Login: by}
 	q.Key, q.Basis = by.keys(&by.Account)
-	if c.loop != nil {
-		q.Worker, q.Shard = c.loop, c.loop.index
+	if by.loop != nil {
+		q.Worker, q.Shard = by.loop, by.loop.index
 	}
 	r := pool.NewRequest(q)
 	c.poolRequest.CompareAndSwap(nil, r)
@@ -44,7 +44,7 @@ type clientLogin struct {
 	backend.Identity
 	appName          string     // value of application_name in Params
 	overridesAppName bool       // true if the session sets application_name on each connection it acquires
-	loop             *eventLoop // event loop for the new connection; nil for blocking I/O
+	loop             *eventLoop // first event loop of the new connection; nil for blocking I/O
 }
 
 func (c *client) currentRoute() *route.Route { return cmp.Or(c.route.Load(), mainRoute) }
@@ -77,7 +77,7 @@ func (c *client) login() *clientLogin {
 			User: c.role(), Database: c.Database, Params: c.Params, Replication: c.Replication, Credential: c.serverCredential(),
 			Account: c.Account, Provenance: c.Provenance,
 		},
-		appName: c.AppName, overridesAppName: c.overridesAppName, loop: c.loop,
+		appName: c.AppName, overridesAppName: c.overridesAppName, loop: c.loop.Load(),
 	}
 }
 

@@ -89,7 +89,7 @@ type ListenConfig struct {
 	// OnFailover selects what happens to sessions that have run LISTEN when their server is lost.
 	OnFailover OnFailover `yaml:"on_failover"`
 	Driver     Driver     `yaml:"driver"`
-	Loops      int        `yaml:"loops"` // number of event loops; 0 means one per two CPUs
+	Loops      int        `yaml:"loops"` // most event loops in use; 0 means one per two CPUs
 	// ProxyProtocol lists the networks of load balancers. Their connections must begin with a PROXY header.
 	ProxyProtocol admission.Networks `yaml:"proxy_protocol"`
 }

@@ -57,6 +57,7 @@
 //	                       one goroutine per direction
 //	serveConsole           serves one client of the         the client's messages      on disconnect, kill or
 //	                       PgBouncer console                                           shutdown
+//	Server.scaleLoops      moves sessions between loops     a timer                    after the last session
 //	stallWatch.run         samples the loops' CPU time      a timer                    after the last session
 //	Server.watchPeers      ends connections to dead peers   a timer                    after the last session
 //	upstream.Cluster.Run   updates the routing, announces   cluster state, lease,      after the last session
@@ -79,7 +80,8 @@
 // start of the session need no other goroutine. A loop never blocks, so it can hold a session's lock while it
 // reads and writes the session's sockets. Anything that may block runs in a goroutine: a TLS handshake, the
 // auth query, password hashing, opening a connection, and waiting for a sample or a probe. A server
-// connection moves to the loop of the session that acquires it.
+// connection moves to the loop of the session that acquires it. Sessions move when the number of loops in use
+// changes (event_loop_scaling.go, session_loop.go).
 //
 // Replication clients and console clients leave their event loop after authentication and are served by
 // goroutines. A replication client has a dedicated server connection.
@@ -98,6 +100,6 @@
 //
 //   - by a mutex that is never held during blocking I/O (cancel.Registry, clientSession.mu);
 //   - by being immutable (upstream.Routing, cluster.State, and client after its session has begun, except for
-//     poolRequest and lastServer);
+//     loop, poolRequest and lastServer);
 //   - by atomics (catalog.Entry, consistency.LastWrite, the counters).
 package proxy

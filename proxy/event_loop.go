@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
@@ -73,16 +74,30 @@ func AutoDriver() Driver {
 	return DriverIOUring
 }
 
-// runLoops runs the event loops until ctx is canceled.
+// runLoops runs the event loops, and moves the sessions between them, until ctx is canceled.
 func (s *Server) runLoops(ctx context.Context) error {
 	var g errgroup.Group
 	for _, l := range s.loops {
 		g.Go(func() error { return l.Run(ctx) })
 	}
+	move := s.scaleLoops
+	if s.shuffleInterval > 0 {
+		move = s.shuffleSessions
+	}
+	if len(s.loops) > 1 {
+		move(ctx)
+	}
 	return g.Wait()
 }
 
-// leastLoadedLoop returns the event loop with the fewest connections.
+// leastLoadedLoop returns the event loop in use that has the fewest connections.
 func (s *Server) leastLoadedLoop() *eventLoop {
-	return slices.MinFunc(s.loops, func(a, b *eventLoop) int { return cmp.Compare(a.Conns(), b.Conns()) })
+	return slices.MinFunc(s.loops[:s.loopsInUse.Load()], func(a, b *eventLoop) int { return cmp.Compare(a.Conns(), b.Conns()) })
+}
+
+// loopsInUseGauge returns the metric for Server.loopsInUse.
+func (s *Server) loopsInUseGauge() prometheus.Collector {
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pgproxy_event_loops", Help: "Event loops in use. Their number follows the load, up to listen.loops.",
+	}, func() float64 { return float64(s.loopsInUse.Load()) })
 }

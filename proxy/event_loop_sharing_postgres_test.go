@@ -11,6 +11,7 @@ import (
 // loops, and that one server connection can serve all of them.
 func TestSessionsUseSeveralLoops(t *testing.T) {
 	t.Setenv(loops.Variable, "")
+	t.Setenv(movesVariable, "1h")
 	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
 	processes := map[string]int{}
 	for range 9 { // the listener and the server connection also count as the load of a loop
@@ -18,7 +19,7 @@ func TestSessionsUseSeveralLoops(t *testing.T) {
 	}
 	sessions := map[int]int{}
 	for _, s := range l.all() {
-		sessions[s.client.loop.index]++
+		sessions[s.client.loop.Load().index]++
 	}
 	if len(sessions) != 3 || len(processes) != 1 {
 		t.Errorf("the sessions use the loops %v and the server processes %v, want 3 loops and 1 process", sessions, processes)

@@ -34,7 +34,7 @@ func (l *eventLoop) deferWrite(s *clientSession, pieces [][]byte) []byte {
 // canDefer reports whether s may defer work to the end of this loop's iteration. Deferring pays off only if
 // the loop has other work too. l must also be the client's own loop, because another loop has a different
 // buffer and ends its iterations at different times.
-func (l *eventLoop) canDefer(s *clientSession) bool { return l == s.client.loop && l.Crowded() }
+func (l *eventLoop) canDefer(s *clientSession) bool { return l == s.client.loop.Load() && l.Crowded() }
 
 // deferSession schedules s to be served again at the end of the iteration. The session does not end before
 // then, unless it is aborted.
@@ -56,6 +56,9 @@ func (l *eventLoop) Turn(*netpoll.Loop) {
 		s.serve(l, func() {
 			s.io.deferred = false
 			s.flushDeferred()
+			if to := s.io.movingTo; to != nil {
+				s.moveTo(to)
+			}
 		})
 	}
 	l.deferred, l.deferredBytes = l.deferred[:0], l.deferredBytes[:0]

@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"log"
+	"os"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -12,6 +13,9 @@ import (
 var sharedPostgres *pgtest.Cluster
 
 func TestMain(m *testing.M) {
+	if err := os.Setenv(movesVariable, "5ms"); err != nil {
+		log.Fatal(err)
+	}
 	m.Run()
 	if sharedPostgres != nil {
 		if err := sharedPostgres.Close(context.Background()); err != nil {

@@ -134,7 +134,8 @@ func (c *client) watch(t testing.TB, l *eventLoop, conn net.Conn) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.conn, c.raw, c.sock, c.loop = k, k, k, l
+	c.conn, c.raw, c.sock = k, k, k
+	c.loop.Store(l)
 }
 
 // runTest runs a Server until stop is called or the test ends.

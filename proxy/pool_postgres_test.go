@@ -45,9 +45,10 @@ func realPools(t *testing.T) (*pool.Pool, *backend.Connector, cluster.Backend, *
 	ctx, stop := context.WithCancel(context.Background())
 	var run sync.WaitGroup
 	run.Go(func() { p.Run(ctx) })
-	c := &client{loop: &eventLoop{Loop: runLoop(t)}, transactionMode: true, ClientInfo: admission.ClientInfo{
+	c := &client{transactionMode: true, ClientInfo: admission.ClientInfo{
 		User: pgtest.AppUser, Database: pgtest.AppDatabase, Credential: auth.NewPasswordCredential(pgtest.Password(pgtest.AppUser)),
 	}}
+	c.loop.Store(&eventLoop{Loop: runLoop(t)})
 	t.Cleanup(func() { // runs before the event loop is stopped
 		stop()
 		run.Wait()
@@ -124,7 +125,8 @@ func TestPostgresLateCancelHitsNobodyElse(t *testing.T) {
 
 func TestPostgresLoginTellsTheRunOfTheServer(t *testing.T) {
 	p, _, b, c := realPools(t)
-	hostile := &client{loop: c.loop, ClientInfo: c.ClientInfo}
+	hostile := &client{ClientInfo: c.ClientInfo}
+	hostile.loop.Store(c.loop.Load())
 	hostile.Params = []pgwire.Parameter{
 		{Name: "search_path", Value: "evil, public"}, {Name: "client_encoding", Value: "SJIS"}, {Name: "datestyle", Value: "German"},
 	}

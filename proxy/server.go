@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"os"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -40,6 +41,9 @@ type Server struct {
 	// handshakes limits the clients' TLS handshakes, so that one CPU remains for all other work.
 	handshakes *cpulimit.Limiter
 	deadPeers  deadpeer.Watch
+
+	loopsInUse      atomic.Int32  // number of loops, from the first one, that have sessions or may get some
+	shuffleInterval time.Duration // 0 except in tests; see movesVariable
 
 	routes      atomic.Pointer[routes]
 	attached    atomic.Pointer[[]*Upstream] // see upstreams
@@ -83,6 +87,8 @@ const idRange = 1e6
 func New(cfg Config, deps Deps) (*Server, error) {
 	s := &Server{version: deps.Version, log: cmp.Or(deps.ServerLogger, deps.Logger), ready: make(chan struct{})}
 	s.lastID.Store(idRange * (1 + rand.Uint64N(1e9)))
+	s.loopsInUse.Store(1)
+	s.shuffleInterval, _ = time.ParseDuration(os.Getenv(movesVariable)) // 0 if the variable is not set
 	s.clientSockets.Store(int64(descriptorBudget().forClients()))
 	admitting, err := admission.NewRules(cfg.Listen.admission(), s.log)
 	if err != nil {
@@ -91,7 +97,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	if s.Upstream, err = s.newUpstream(MainCluster, cfg, deps); err != nil {
 		return nil, err
 	}
-	if err := deps.Registerer.Register(s.cluster.Metrics.Stalls); err != nil {
+	if err := errors.Join(deps.Registerer.Register(s.cluster.Metrics.Stalls), deps.Registerer.Register(s.loopsInUseGauge())); err != nil {
 		return nil, fmt.Errorf("register metrics of proxy: %w", err)
 	}
 	routes, err := loadRoutes(&cfg)
@@ -132,6 +138,9 @@ func (s *Server) Run(ctx context.Context) error {
 	if s.loops, err = newLoops(&s.cfg.Load().Listen, s.log); err != nil {
 		s.admitter.Stop(err)
 		return fmt.Errorf("make event loops: %w", err)
+	}
+	if s.shuffleInterval > 0 {
+		s.loopsInUse.Store(int32(len(s.loops)))
 	}
 
 	// The following contexts are detached from ctx, because their cancellation cause is sent to clients as an

@@ -81,9 +81,7 @@ func (s *clientSession) fillSlot(slot session.Slot, serverConn *pool.LeasedConn)
 		Defaults: defaults, Backend: serverConn.Backend, ID: serverConn.ID, Fresh: serverConn.Fresh, Writable: serverConn.Term != nil, Server: serverConn.Started, State: serverConn.State,
 		Uses: serverConn.Uses, PID: serverConn.PID, Name: conn.appName, Restores: s.client.settingsToRestore(serverConn.BackendConn),
 	})
-	// Move the connection to the client's event loop. If that fails, the connection is closed, and the
-	// session finds out through the read that Resume triggers below.
-	_ = sv.sock.conn.Move(s.client.loop.Loop)
+	_ = sv.sock.conn.Move(s.client.loop.Load().Loop) // after a failure, the former loop continues to serve the connection
 	sv.sock.owner.Store(&s.asOwner)
 	sv.sock.conn.Resume() // data may have arrived while the socket had no owner
 }
@@ -313,7 +311,7 @@ func (s *clientSession) enqueue(want session.ConnRequest) bool {
 		return false
 	}
 	if s.io.poolWait.w == nil {
-		s.io.poolWait.w = s.cluster.Pools.NewWaiter(func() { s.client.loop.Post((*onAcquired)(s)) })
+		s.io.poolWait.w = s.cluster.Pools.NewWaiter(func() { s.client.loop.Load().Post((*onAcquired)(s)) })
 	}
 	s.io.poolWait.backend, s.io.poolWait.cancelCause = want.Standby, nil
 	if !s.io.poolWait.w.Enqueue(*b, s.client.request()) {

@@ -45,6 +45,9 @@ func TestDepartedClients(t *testing.T) {
 			l := newLeased(t, 0, func(cfg *Config, s *Server) {
 				cfg.Pool.Mode, cfg.Pool.Size, cfg.Pool.Bounded = c.mode, 1, c.mode == pool.Session
 				cfg.Listen.Driver, cfg.Listen.Loops = c.driver, 3
+				if s != nil {
+					s.shuffleInterval = time.Hour // some tests block the loop of a session
+				}
 				if s == nil && c.options == "sslmode=require" {
 					withTLS(cfg, fake.NewAuthority(t), admission.TLSRequire)
 				}
@@ -201,11 +204,11 @@ func (r *departureRig) testUnseenClose() {
 	resume := r.beginPause()
 	send(r.t, conn, insertQuery(1))
 	r.awaitSession(s, "the statement is queued", func() bool { return s.mu.core.Queued() })
-	betweenIterations(s.client.loop, func() {
+	betweenIterations(s.client.loop.Load(), func() {
 		conn.Close()
 		await.True(r.t, "the FIN has arrived", func() bool { return departure.HungUp(s.client) })
 		resume()
-		s.serve(s.client.loop, s.noteProgress)
+		s.serve(s.client.loop.Load(), s.noteProgress)
 	})
 	r.wantRows("0")
 }
@@ -237,7 +240,7 @@ func (r *departureRig) testNoWait() {
 	conn, s := r.open()
 	awaitIdle(r.t, r.Server)
 	r.cluster.Pools.CloseIdle("h1")
-	betweenIterations(s.client.loop, func() {
+	betweenIterations(s.client.loop.Load(), func() {
 		send(r.t, conn, pgwire.AppendEmpty(insertQuery(1), pgwire.Terminate))
 		conn.Close()
 	})

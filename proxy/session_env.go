@@ -69,21 +69,28 @@ func newSessionEnv(s *clientSession) *sessionEnv {
 		cluster:  c,
 		database: c.Database(s.client.Database),
 		session:  s,
-		shard:    c.Metrics.Shard(s.id),
 		settings: lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true},
 		rotation: lb.NewTurn(s.id % idRange),
 		prepare:  prepareState{untilSample: uint8(s.id % sampleEvery)}, // many sessions run only a few statements
 	}
 	c.Connector.OfferGuest(s.client.role(), s.client.Database, s.client.serverCredential())
-	if l := s.client.loop; l != nil { // use the loop's own shard, to avoid contention between CPUs
-		e.shard = c.Metrics.Shard(uint64(l.index))
+	if l := s.client.loop.Load(); l != nil { // use the loop's own shard, to avoid contention between CPUs
+		e.useShard(uint64(l.index))
+	} else {
+		e.useShard(s.id)
 	}
-	e.stats = e.database.Stats.Shard(e.shard)
 	e.stats.Add(stats.Logins, 1)
 	if s.client.transactionMode {
 		c.NoteTransactionMode()
 	}
 	return e
+}
+
+// useShard makes the session update the counters of the event loop or session with number n.
+func (e *sessionEnv) useShard(n uint64) {
+	e.shard = e.cluster.Metrics.Shard(n)
+	e.stats = e.database.Stats.Shard(e.shard)
+	clear(e.slotCounters[:])
 }
 
 // setTime sets the cached time for the following calls into the session core. An event loop passes the start

@@ -24,8 +24,9 @@ type ioState struct {
 	// serving is the event loop that is running this session now, or nil. That loop retries any unblocked
 	// client input before it moves on, so the session need not be posted to it.
 	serving  *eventLoop
-	deferred bool // true while the session is in eventLoop.deferred
-	posted   bool // true while a task for the session is posted to its loop
+	deferred bool       // true while the session is in eventLoop.deferred
+	movingTo *eventLoop // loop to which the session moves when its deferred work is done, or nil
+	posted   bool       // true while a task for the session is posted to its loop
 	// yielded is true if the session has stopped processing input to let other sessions run. It continues in
 	// the next iteration of the loop.
 	yielded      bool
@@ -58,7 +59,7 @@ func (s *clientSession) wakeLoop() {
 	s.wakeAll()
 	if s.io.serving == nil && !s.io.posted {
 		s.io.posted = true
-		s.client.loop.Post(s)
+		s.client.loop.Load().Post(s)
 	}
 }
 
@@ -85,7 +86,7 @@ func (e *sessionEnv) Yield() bool {
 	s.io.yielded = true
 	if !s.io.posted {
 		s.io.posted = true
-		s.client.loop.Post(s)
+		s.client.loop.Load().Post(s)
 	}
 	return true
 }

@@ -57,7 +57,7 @@ func (u *Upstream) startSession(ctx context.Context, c *client) error {
 func (u *Upstream) startSessionNow(ctx context.Context, c *client, params *pool.InitialParams, inLoop bool) {
 	var l *eventLoop
 	if inLoop {
-		l = c.loop
+		l = c.loop.Load()
 	}
 	s := u.newSession(ctx, c)
 	s.open(l, s.startWithParams(session.Primary, params))
@@ -78,6 +78,7 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 		s.mu.core.Begin(start)
 		s.watchClient()
 		u.add(s)
+		s.leaveUnusedLoop()
 		s.env.database.Catalog.Enter()
 		s.followRoutes() // a reload misses a session that is not registered yet
 		if first.serverConn != nil {

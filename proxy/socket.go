@@ -111,6 +111,13 @@ func (s *socket) Writable(*netpoll.Loop) {
 	}
 }
 
+// moveTo transfers the socket to event loop l. If that fails, the socket stays where it is.
+func (s *socket) moveTo(l *eventLoop) error {
+	err := s.conn.Move(l.Loop)
+	s.conn.Resume()
+	return err
+}
+
 // ServedBy reports whether worker is the *eventLoop with which the socket is registered.
 func (s *socket) ServedBy(worker any) bool {
 	l, ok := worker.(*eventLoop)

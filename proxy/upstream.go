@@ -223,6 +223,18 @@ func (u *Upstream) all() []*clientSession {
 	return all
 }
 
+// some returns up to n arbitrary sessions.
+func (u *Upstream) some(n int) (some []*clientSession) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, s := range u.mu.byID {
+		if some = append(some, s); len(some) == n {
+			break
+		}
+	}
+	return some
+}
+
 // setLimits applies new `limits` entries to all sessions, including existing ones. Clients in excess of a
 // reduced max_clients stay connected.
 func (u *Upstream) setLimits(entries []LimitConfig) {

@@ -62,7 +62,7 @@ names:
   session_tests: proxy test/robustness test/transparency test/differential test/drivers test/routes
   session_simulations: ^TestFeeds$|^Test(Pooled|Unopened|UntilWrite)Simulation$
   # In these tests, sessions share connections, or wake or end each other.
-  loop_tests: ^Test(SessionsUseSeveralLoops|SessionsWithTLS|CancelStorm|CancelOfWhatWaits|CutBytes|ListenersShareAConnection|LeaseOfAPipeline|WaitingTakesNoGoroutine|Drain|Pause|Suspension)$
+  loop_tests: ^Test(SessionsUseSeveralLoops|SessionsMove|SessionsWithTLS|CancelStorm|CancelOfWhatWaits|CutBytes|ListenersShareAConnection|LeaseOfAPipeline|WaitingTakesNoGoroutine|Drain|Pause|Suspension)$
   rig_tests: internal/testing/... test/failover/scenario test/failover/internal/... test/secondtry test/stress
   two_hosts: TwoHosts|Takeover|PrimaryContinues|^TestFence
   maintenance: ^TestShared|^TestConfig|^TestHost|^TestInvalidRule|^TestWitnessJoins|^TestRestart|^TestStopServes|^TestOperatingSystem

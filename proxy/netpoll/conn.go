@@ -47,23 +47,29 @@ func (l *Loop) Add(c *Conn, fd int, h Handler) error {
 	c.handler = h
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.fd = fd
-	return c.join(l)
+	c.mu.fd, c.mu.loop = fd, l
+	err := c.join(l)
+	if err != nil {
+		_ = unix.Close(fd)
+		c.mu.fd = -1
+	}
+	return err
 }
 
-// join registers the connection with loop l, and closes the connection if that fails. c.mu must be held.
+// join registers the connection with loop l. It changes nothing if that fails. c.mu must be held.
 func (c *Conn) join(l *Loop) error {
-	c.mu.loop = l
-	err := l.allocSlot(c)
+	slot, gen, err := l.allocSlot(c)
 	if err == nil {
-		ev := event(watchedEvents, c.mu.slot, c.mu.gen)
+		ev := event(watchedEvents, slot, gen)
+		if c.mu.blocked {
+			ev.Events |= unix.EPOLLOUT
+		}
 		if err = unix.EpollCtl(l.epoll, unix.EPOLL_CTL_ADD, c.mu.fd, &ev); err == nil {
+			c.mu.loop, c.mu.slot, c.mu.gen = l, slot, gen
 			return nil
 		}
-		l.freeSlot(c.mu.slot)
+		l.freeSlot(slot)
 	}
-	_ = unix.Close(c.mu.fd)
-	c.mu.fd = -1
 	return fmt.Errorf("register a connection with an event loop: %w", err)
 }
 
@@ -74,8 +80,8 @@ func (c *Conn) On(l *Loop) bool {
 	return c.mu.loop == l
 }
 
-// Move transfers the connection to another loop. No partial write may be pending. If Move fails, the
-// connection is closed.
+// Move transfers the connection to another loop. If that fails, the connection stays where it is. The caller must
+// call Resume afterwards, because epoll does not report the bytes that the former loop has read ahead.
 func (c *Conn) Move(to *Loop) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -85,10 +91,13 @@ func (c *Conn) Move(to *Loop) error {
 	case c.mu.loop == to:
 		return nil
 	}
-	_ = unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_DEL, c.mu.fd, nil) // fails only for a bad descriptor
-	c.mu.loop.freeSlot(c.mu.slot)
-	c.mu.blocked = false
-	return c.join(to)
+	from, slot := c.mu.loop, c.mu.slot
+	if err := c.join(to); err != nil {
+		return err
+	}
+	_ = unix.EpollCtl(from.epoll, unix.EPOLL_CTL_DEL, c.mu.fd, nil) // fails only for a bad descriptor
+	from.freeSlot(slot)
+	return nil
 }
 
 // Resume schedules a call of Handler.Readable if there may be unread data or the connection is closed. It is

@@ -345,6 +345,37 @@ func TestMoveIsServedThere(t *testing.T) {
 	}
 }
 
+// TestMoveWhileBlocked checks that the new loop reports when a partial write can continue.
+func TestMoveWhileBlocked(t *testing.T) {
+	from, _ := start(t)
+	to, _ := start(t)
+	by := make(chan *Loop, 1)
+	c, peer := add(t, from, &handler{writable: func(l *Loop) { by <- l }})
+	n, err := c.Write([][]byte{make([]byte, 16<<20)})
+	must(t, err)
+	must(t, c.Move(to))
+	_, err = io.ReadFull(peer, make([]byte, n))
+	must(t, err)
+	if l := <-by; l != to {
+		t.Error("Writable was called by the former loop, want the new one")
+	}
+}
+
+// TestFailedMove checks that a connection stays usable if another loop cannot take it.
+func TestFailedMove(t *testing.T) {
+	from, _ := start(t)
+	to, stop := start(t)
+	stop()
+	by := make(chan *Loop, 1)
+	c, peer := add(t, from, &handler{readable: func(l *Loop) bool { by <- l; return false }})
+	if err := c.Move(to); !errors.Is(err, ErrClosed) || !c.On(from) {
+		t.Fatalf("Move = %v, on the former loop: %v; want %v and true", err, c.On(from), ErrClosed)
+	}
+	_, err := peer.Write([]byte{1})
+	must(t, err)
+	<-by
+}
+
 // TestMoveBeforeTheNextTurn checks that a connection that was queued for the next iteration is served by the
 // loop to which it has moved.
 func TestMoveBeforeTheNextTurn(t *testing.T) {

@@ -51,6 +51,7 @@ type Loop struct {
 	iterationStart atomic.Int64 // when the current iteration began; 0 between iterations
 	thread         atomic.Int32 // ID of the thread that runs the loop
 	open           atomic.Int64
+	meter          meter
 	// wakers counts the writes to the wake eventfd that are in progress, so that shutdown can wait for them.
 	// None starts after mu.closed is set.
 	wakers sync.WaitGroup
@@ -142,6 +143,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	l.policy.takeThread()
 	defer l.policy.releaseThread()
 	l.thread.Store(int32(unix.Gettid()))
+	l.meter.start()
 	defer context.AfterFunc(ctx, func() { l.Post(noopTask{}) })()
 	for ctx.Err() == nil {
 		n, err := l.wait()
@@ -152,7 +154,9 @@ func (l *Loop) Run(ctx context.Context) error {
 		l.now = l.clock()
 		l.policy.note(l.now, n)
 		if l.now-l.lastYield > l.policy.yieldAfter() {
+			l.meter.stop()
 			l.policy.yield()
+			l.meter.start()
 			l.thread.Store(int32(unix.Gettid()))
 			l.lastYield = l.now
 		}
@@ -307,24 +311,23 @@ func (l *Loop) shutdown() {
 	}
 }
 
-// allocSlot assigns c a slot in the loop's table of connections. c.mu must be held.
-func (l *Loop) allocSlot(c *Conn) error {
+// allocSlot assigns c a slot in the loop's table of connections, and returns it with its generation.
+func (l *Loop) allocSlot(c *Conn) (slot int32, gen uint32, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.mu.closed {
-		return ErrClosed
+		return 0, 0, ErrClosed
 	}
 	if k := len(l.mu.free); k > 0 {
-		c.mu.slot, l.mu.free = l.mu.free[k-1], l.mu.free[:k-1]
+		slot, l.mu.free = l.mu.free[k-1], l.mu.free[:k-1]
 	} else {
-		c.mu.slot = int32(len(l.mu.conns))
+		slot = int32(len(l.mu.conns))
 		l.mu.conns, l.mu.gens = append(l.mu.conns, nil), append(l.mu.gens, 0)
 	}
-	l.mu.gens[c.mu.slot]++
-	c.mu.gen = l.mu.gens[c.mu.slot]
-	l.mu.conns[c.mu.slot] = c
+	l.mu.gens[slot]++
+	l.mu.conns[slot] = c
 	l.open.Add(1)
-	return nil
+	return slot, l.mu.gens[slot], nil
 }
 
 // freeSlot removes a connection from the loop's table and makes its slot available again.

@@ -48,6 +48,13 @@ func (r *Request) LookingFor(w session.Wants) *Request {
 	return &Request{Requester: r.Requester, wants: w, hasWants: true}
 }
 
+// OnWorker returns r with another Requester.Worker and Requester.Shard. It does not modify r.
+func (r *Request) OnWorker(worker any, shard int) *Request {
+	by, moved := *r.Requester, *r
+	by.Worker, by.Shard, moved.Requester = worker, shard, &by
+	return &moved
+}
+
 // accepts reports whether c can serve r. The session state left in c must suit the session, and the keys must
 // match.
 //

@@ -285,7 +285,7 @@ func (p *Proxy) start(t *testing.T, cmd *exec.Cmd) {
 	p.cmd = cmd
 	p.cmd.Stdout, p.cmd.Stderr = p.log, p.log
 	// pgproxy must ignore libpq's environment variables, which a container may set for psql.
-	p.cmd.Env = append(cmd.Environ(), "PGSERVICE=none", "PGPASSWORD=wrong", "PGTARGETSESSIONATTRS=read-write", "PGOPTIONS=--none")
+	p.cmd.Env = append(cmd.Environ(), "PGSERVICE=none", "PGPASSWORD=wrong", "PGTARGETSESSIONATTRS=read-write", "PGOPTIONS=--none", loops.Moves)
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := p.cmd.Start(); err != nil {
 		t.Fatalf("run pgproxy: %v", err)

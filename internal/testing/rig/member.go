@@ -159,6 +159,9 @@ func (h *Host) startMember() error {
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, "/"
 	cmd.Env = append([]string{"PATH=/usr/bin:/bin", "GOTRACEBACK=all", build.RaceOptions, ClockVariable + "=" + h.clockFile()}, h.Env...)
 	cmd.Env = append(cmd.Env, h.c.o.Env...)
+	if !h.c.o.Demo {
+		cmd.Env = append(cmd.Env, loops.Moves)
+	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Credential:  h.c.bin.Credential(),
 		AmbientCaps: []uintptr{unix.CAP_NET_ADMIN, unix.CAP_NET_RAW},

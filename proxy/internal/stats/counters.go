@@ -10,7 +10,7 @@ import (
 )
 
 // Per-statement counters are sharded, so that sessions on different CPUs write to different cache lines. A
-// session always uses the same shard, and readers sum all shards. Each shard is padded to two cache lines,
+// session uses the shard of its event loop, and readers sum all shards. Each shard is padded to two cache lines,
 // because CPUs fetch lines in pairs.
 
 // Kind is the type of a statement, derived from the first word of its command tag.

@@ -2,6 +2,7 @@ package member
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -10,8 +11,9 @@ import (
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/logqueue"
 )
 
-// stallMetric covers all clusters, although the proxy server registers it together with the metrics of main.
-const stallMetric = "pgproxy_event_loop_stalls_total"
+// loopMetrics begins the names of the event loops' metrics. They cover all clusters, although the proxy server
+// registers them together with the metrics of main.
+const loopMetrics = "pgproxy_event_loop"
 
 // newRegistry returns the registry for the metrics of the process.
 func newRegistry(reloadSuccess prometheus.Gauge) *prometheus.Registry {
@@ -61,7 +63,7 @@ func withClusterLabel(metrics prometheus.Gatherer, name string) prometheus.Gathe
 	return prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
 		families, err := metrics.Gather()
 		for _, family := range families {
-			if family.GetName() == stallMetric {
+			if strings.HasPrefix(family.GetName(), loopMetrics) {
 				continue
 			}
 			for _, metric := range family.GetMetric() {

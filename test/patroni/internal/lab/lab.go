@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/build"
+	"github.com/pgproxy/pgproxy/internal/testing/loops"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -203,7 +204,7 @@ func (l *Lab) spawn(h *netlab.Host, log, program string, args ...string) (*Proce
 	defer out.Close()
 	cmd := exec.Command(program, args...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = out, out, l.dir
-	cmd.Env = []string{"PATH=/usr/bin:/bin", "HOME=" + l.dir, "LC_ALL=C", build.RaceOptions}
+	cmd.Env = []string{"PATH=/usr/bin:/bin", "HOME=" + l.dir, "LC_ALL=C", build.RaceOptions, loops.Moves}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: l.bin.Credential()}
 	if err := h.Start(cmd); err != nil {
 		return nil, err
