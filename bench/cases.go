@@ -89,6 +89,7 @@ func stages(o options) []stage {
 		}},
 		{systems: systems(defaultSize, 80, o.loops), cases: loadCases()},
 		{systems: systems(o.crowdServers, o.crowd+20, o.loops), cases: crowdCases(o)},
+		manyCPUsStage(defaultSize),
 	}, overloadStages(o, defaultSize)...)
 }
 

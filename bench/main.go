@@ -26,7 +26,7 @@ type options struct {
 	systems        []string       // systems to measure; empty means all, or those of options.defaults if cases is nil
 	targets        bool           // measure only the cases that have a target
 	table          string         // the one table of the manual to measure; empty means all
-	loops          int            // number of pgproxy's event loops and of Odyssey's worker threads
+	loops          int            // pgproxy's listen.loops, and the number of Odyssey's worker threads
 	rounds         int
 	duration       time.Duration // length of one pgbench run
 
@@ -72,8 +72,8 @@ func parseOptions(args []string) (options, error) {
 			return err
 		})
 	flags.BoolVar(&o.targets, "targets", false, "measure only the cases and systems that have a performance target")
-	flags.StringVar(&o.table, "table", "", "measure only this table of docs/benchmarks.md: bench, odyssey or overload")
-	flags.IntVar(&o.loops, "loops", (runtime.GOMAXPROCS(0)+1)/2, "number of pgproxy's event loops and of Odyssey's worker threads")
+	flags.StringVar(&o.table, "table", "", "measure only this table of docs/benchmarks.md: bench, odyssey, cpus or overload")
+	flags.IntVar(&o.loops, "loops", (runtime.GOMAXPROCS(0)+1)/2, "pgproxy's listen.loops, and the number of Odyssey's worker threads")
 	flags.IntVar(&o.rounds, "rounds", 15, "number of runs of each case on each system; the median is reported")
 	flags.DurationVar(&o.duration, "duration", 2*time.Second, "length of one pgbench run, in whole seconds")
 	flags.StringVar(&o.pgproxy, "pgproxy", "bin/pgproxy", "pgproxy binary to measure")

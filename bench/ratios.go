@@ -18,6 +18,7 @@ var (
 	perUnit    = metric{"CPU", func(m measurement) float64 { return m.CPU }, false, median}
 	throughput = metric{"throughput", func(m measurement) float64 { return m.Throughput }, true, median}
 	worstRound = metric{"worst round's throughput", throughput.of, true, slices.Min[[]float64]}
+	p50        = metric{"median latency", func(m measurement) float64 { return m.P50 }, false, median}
 	p99        = metric{"p99", func(m measurement) float64 { return m.P99 }, false, median}
 	servers    = metric{"servers' CPU", func(m measurement) float64 { return m.ServerCPU }, false, median}
 	standbys   = metric{"% by standbys", func(m measurement) float64 { return m.StandbyShare }, true, median}
@@ -72,11 +73,17 @@ var columns = []column{
 	{"server CPU / PgBouncer", servers, pgbouncer, false},
 }
 
+// latencyColumn is shown only with a workload of fixed rate. Otherwise the latency follows from the throughput.
+var latencyColumn = column{"median latency / PgBouncer", p50, pgbouncer, false}
+
 // ratioTable returns a table for docs/benchmarks.md. It has the columns whose base was measured.
 func (p *report) ratioTable() string {
 	shown := slices.DeleteFunc(slices.Clone(columns), func(c column) bool {
 		return !slices.ContainsFunc(p.Results, func(r *result) bool { return r.System == c.base })
 	})
+	if p.find(pacedCase, latencyColumn.base) != nil {
+		shown = append(shown, latencyColumn)
+	}
 	w := &strings.Builder{}
 	fmt.Fprintf(w, "\nMachine: %s.\nSoftware: %s.\n%s.\n\n| workload | system |", p.Machine, strings.Join(p.Programs, "; "), p.Method)
 	for _, c := range shown {

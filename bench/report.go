@@ -88,7 +88,7 @@ func newReport(ctx context.Context, b *testbed) *report {
 		Started: time.Now().UTC().Truncate(time.Second),
 		Machine: fmt.Sprintf("%d CPUs", runtime.NumCPU()),
 		Method: fmt.Sprintf("Each figure is the median of %d rounds of %.0f s, at pgbench scale %d, with shared_buffers in %s pages. "+
-			"Event loops of pgproxy and worker threads of Odyssey: %d",
+			"Event loops of pgproxy and worker threads of Odyssey: %d, unless CPUs are imitated",
 			b.rounds, b.duration.Seconds(), scale, map[bool]string{true: "huge", false: "ordinary"}[b.hugePages], b.loops),
 	}
 	if fs, err := procfs.NewDefaultFS(); err == nil {

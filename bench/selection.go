@@ -45,6 +45,10 @@ func manualTables(o options) map[string]selection {
 			tenantCase:        {pgbouncer, odyssey, oneStandby},
 			tenantScalingCase: {pgbouncer, odyssey, threeServers},
 		},
+		"cpus": {
+			pacedCase:     {pgbouncer, pgproxyP, pgproxy1},
+			saturatedCase: {pgbouncer, pgproxyP, pgproxy1},
+		},
 		"overload": {
 			stormCase(o, rsaKey):   {pgbouncer, pgproxyP},
 			stormCase(o, ecdsaKey): {pgbouncer, pgproxyP},

@@ -62,7 +62,7 @@ type system struct {
 	Mode    string // pool mode: "transaction", "session", or empty if not applicable
 	Size    int    // pool size per server
 	Balance string // pgproxy's balance.mode
-	Loops   int    // number of pgproxy's event loops, or of Odyssey's worker threads
+	Loops   int    // pgproxy's listen.loops, or the number of Odyssey's worker threads
 	Driver  string // pgproxy's listen.driver; empty means the default
 	Clients int    // maximum number of clients
 
@@ -72,6 +72,7 @@ type system struct {
 	OneStandby bool // true if only the first standby has a weight
 
 	oneServer bool // true if the system knows only the primary
+	cpus      int  // pgproxy's GOMAXPROCS; 0 means the default
 	TLS       encryption
 
 	// The remaining fields are set when the system starts.
@@ -212,6 +213,9 @@ func (b *testbed) start(ctx context.Context, s *system) error {
 	cmd.SysProcAttr = b.Primary().Command(ctx, "postgres").SysProcAttr
 	cmd.SysProcAttr.Setsid = true
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.Dir, log, log
+	if s.cpus > 0 {
+		cmd.Env = append(cmd.Environ(), fmt.Sprint("GOMAXPROCS=", s.cpus))
+	}
 	if err := cmd.Start(); err != nil {
 		return err
 	}

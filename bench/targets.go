@@ -39,6 +39,9 @@ func targets(o options) []target {
 		{"connect per transaction, scram, c=16", throughput, pgproxy, pgbouncer, 0.7},
 		{crowdCase(o, "simple"), throughput, equalPools, pgbouncer, 0.55},
 		{crowdCase(o, "simple"), perUnit, equalPools, pgbouncer, 2},
+		{pacedCase, perUnit, pgproxyP, pgproxy1, 1.25},
+		{pacedCase, p50, pgproxyP, pgproxy1, 1.25},
+		{saturatedCase, throughput, pgproxyP, pgproxy1, 0.9}, // equal, apart from noise
 		// With RSA, PgBouncer's rate triples if it finishes before the clients' timeout, so the median has no useful bound.
 		{stormCase(o, rsaKey), worstRound, pgproxyP, pgbouncer, 0.35},
 		{stormCase(o, ecdsaKey), throughput, pgproxyP, pgbouncer, 0.9},
