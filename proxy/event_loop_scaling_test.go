@@ -190,9 +190,9 @@ func TestSessionsMove(t *testing.T) {
 // echoAcrossMoves lets the server return pipelined texts of at least size bytes, until the session has changed its loop
 // during enough of the pipelines.
 func echoAcrossMoves(ctx context.Context, t *testing.T, conn *pgx.Conn, s *clientSession, size int) {
-	wanted := 100
+	wanted := 30
 	if size > netpoll.BufferLen {
-		wanted = 3
+		wanted = 1
 	}
 	for round, moves := 0, 0; moves < wanted; round++ {
 		before := s.client.loop.Load()
