@@ -42,12 +42,13 @@ func (s *Server) adoptManaged(ctx context.Context, r *request, b *cluster.Backen
 	case l.Server != cluster.ServerPrimary:
 		return conflict("%s is not running as a primary: its state is %s", b.Name, l.Server)
 	}
-	if _, _, err := s.propose(ctx, r, cluster.Command{
+	_, changed, err := s.propose(ctx, r, cluster.Command{
 		Kind: cluster.KindAdoptPrimary, Backend: b.Name, Timeline: l.Timeline, SystemID: l.SystemID, History: l.History, Renew: true,
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	return r.out.end("%s is the primary; the other servers will be rebuilt from it", b.Name)
+	return r.out.endWith(Effect{Changed: &changed}, "%s is the primary; the other servers will be rebuilt from it", b.Name)
 }
 
 // adoptProbed adopts b with the timeline and system identifier that the probes have found. It refuses while a
@@ -77,7 +78,7 @@ func (s *Server) adoptProbed(ctx context.Context, r *request, state *cluster.Sta
 		return err
 	}
 	if !changed {
-		return r.out.end("%s was already the primary", b.Name)
+		return r.out.endUnchanged("%s was already the primary", b.Name)
 	}
 	return r.out.end("%s is the primary; pgproxy changes no server, so make sure that the standbys follow it", b.Name)
 }

@@ -34,6 +34,32 @@ type Client struct {
 	prefix string // part of the path that selects a cluster
 	server string // socket path, address or member name to show in error messages
 	token  string
+
+	ifNeeded bool
+	onEffect func(Effect) // may be nil
+}
+
+// IfNeeded returns a client whose commands succeed and change nothing if the cluster is already in the requested state.
+// That concerns Attach, Detach, MoveAddress, the promotions, and the removal of shared keys. It shares the connections of c.
+func (c *Client) IfNeeded() *Client {
+	one := *c
+	one.ifNeeded = true
+	return &one
+}
+
+// OnEffect returns a client that passes the effect of each successful command to fn. It shares the connections of c.
+func (c *Client) OnEffect(fn func(Effect)) *Client {
+	one := *c
+	one.onEffect = fn
+	return &one
+}
+
+// done returns the message of a successful command.
+func (c *Client) done(l responseLine) string {
+	if c.onEffect != nil {
+		c.onEffect(l.Effect)
+	}
+	return l.Done
 }
 
 // Nodes returns the backends.
@@ -60,7 +86,7 @@ func (c *Client) Health(ctx context.Context) (all []Health, err error) {
 
 // Attach puts a detached backend back into service. It returns a message that describes the result.
 func (c *Client) Attach(ctx context.Context, node string) (string, error) {
-	return c.command(ctx, "attach", nodeRequest{Node: node})
+	return c.command(ctx, "attach", nodeRequest{Node: node, IfNeeded: c.ifNeeded})
 }
 
 // Adopt makes a running primary the source of the cluster's data even though its system identifier differs,
@@ -72,7 +98,7 @@ func (c *Client) Adopt(ctx context.Context, node string) (string, error) {
 // Detach takes a standby, or a primary that is down, out of service. expected is how long the backend is
 // planned to stay detached, or 0 if unspecified.
 func (c *Client) Detach(ctx context.Context, node string, expected time.Duration) (string, error) {
-	return c.command(ctx, "detach", nodeRequest{Node: node, For: expected.Seconds()})
+	return c.command(ctx, "detach", nodeRequest{Node: node, For: expected.Seconds(), IfNeeded: c.ifNeeded})
 }
 
 // Recover rebuilds a backend from a new base backup, passes progress to fn, and waits for the result. A
@@ -85,11 +111,12 @@ func (c *Client) Recover(ctx context.Context, node string, inPlace bool, fn func
 type RebuildOptions struct {
 	InPlace     bool // delete the old data first
 	FromPrimary bool // use pg_basebackup even if the host has agent.rebuild_command
+	DryRun      bool // stop after the checks
 }
 
 // Rebuild is like Recover, with further options.
 func (c *Client) Rebuild(ctx context.Context, node string, o RebuildOptions, fn func(Progress) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "recover", nodeRequest{Node: node, InPlace: o.InPlace, FromPrimary: o.FromPrimary}, fn)
+	return stream(ctx, c, http.MethodPost, "recover", nodeRequest{Node: node, InPlace: o.InPlace, FromPrimary: o.FromPrimary, DryRun: o.DryRun}, fn)
 }
 
 // Promote performs a switchover to node and passes its events to fn. Afterward it waits up to a minute for
@@ -106,25 +133,23 @@ type SwitchoverOptions struct {
 	LoseSlots bool          // do not wait for ready copies of the protected logical slots, and never refuse without them
 	// AcceptPause allows an expected pause of writes that exceeds both hold.timeout and 30 s.
 	AcceptPause bool
+	// AcceptLoss replaces a lost primary, as Client.AcceptLoss does. Together with HostOff it is Client.Downgrade.
+	AcceptLoss, HostOff bool
+	DryRun              bool // stop after the checks and the estimate of the pause, without waiting for transactions
 }
 
 // Switchover is like Promote, with further options.
 func (c *Client) Switchover(ctx context.Context, node string, o SwitchoverOptions, fn func(Event) error) (string, error) {
-	done, err := stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, Wait: o.Wait.Seconds(), LoseSlots: o.LoseSlots, AcceptPause: o.AcceptPause}, fn)
-	if isUnknownField(err) && o.AcceptPause {
-		err = errors.New("this member runs an earlier release that does not support --accept-pause; nothing was changed")
-	} else if isUnknownField(err) && o.LoseSlots {
-		err = errors.New("this member runs an earlier release that does not support --lose-slots; nothing was changed")
-	} else if isUnknownField(err) {
-		err = errors.New("this member runs an earlier release that does not support --wait; nothing was changed")
-	}
-	return done, err
+	return stream(ctx, c, http.MethodPost, "promote", nodeRequest{
+		Node: node, Wait: o.Wait.Seconds(), LoseSlots: o.LoseSlots, AcceptPause: o.AcceptPause, AcceptLoss: o.AcceptLoss, HostOff: o.HostOff,
+		DryRun: o.DryRun, IfNeeded: c.ifNeeded,
+	}, fn)
 }
 
 // AcceptLoss promotes a standby after the primary was lost, even though the standby may be missing
 // acknowledged commits.
 func (c *Client) AcceptLoss(ctx context.Context, node string, fn func(Event) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, AcceptLoss: true}, fn)
+	return c.Switchover(ctx, node, SwitchoverOptions{AcceptLoss: true}, fn)
 }
 
 // SetFailover enables or disables automatic failover.
@@ -144,7 +169,7 @@ func (c *Client) RemoveMember(ctx context.Context, name string) (string, error) 
 
 // MoveAddress assigns a virtual IP to a member.
 func (c *Client) MoveAddress(ctx context.Context, address, member string) (string, error) {
-	return c.command(ctx, "vip/move", addressRequest{Address: address, Member: member})
+	return c.command(ctx, "vip/move", addressRequest{Address: address, Member: member, IfNeeded: c.ifNeeded})
 }
 
 // Stop gracefully stops the member that the client is connected to.
@@ -165,7 +190,7 @@ func (c *Client) command(ctx context.Context, verb string, payload any) (string,
 	if _, err := c.fetch(ctx, http.MethodPost, verb, payload, &l); err != nil {
 		return "", err
 	}
-	return l.Done, nil
+	return c.done(l), nil
 }
 
 // fetch sends a request, decodes its single JSON response, and returns the response header. If the member has
@@ -228,7 +253,19 @@ func (c *Client) send(ctx context.Context, method, path string, payload any) (*h
 	if res.StatusCode == http.StatusNotFound {
 		return nil, unknownRequestError{errors.New(oneLine(l.Error))}
 	}
+	if option := laterOptions[strings.TrimPrefix(l.Error, unknownField)]; option != "" {
+		return nil, fmt.Errorf("this member runs an earlier release that does not support %s; nothing was changed", option)
+	}
 	return nil, errors.New(oneLine(l.Error))
+}
+
+// unknownField begins the error with which a member rejects a field of a later release. The quoted name follows.
+const unknownField = "the request is malformed: json: unknown field "
+
+// laterOptions maps the quoted names of such fields to their options.
+var laterOptions = map[string]string{
+	`"wait_seconds"`: "--wait", `"lose_slots"`: "--lose-slots", `"accept_pause"`: "--accept-pause", `"host_off"`: "--host-is-off",
+	`"if_needed"`: "--if-needed", `"dry_run"`: "--dry-run",
 }
 
 // unknownRequestError means that a member of an earlier release does not have a request. It stands for HTTP status
@@ -245,7 +282,7 @@ func isUnknownRequest(err error) bool {
 // isUnknownField reports whether a member rejected a request because of an unknown JSON field, as members of
 // earlier releases do.
 func isUnknownField(err error) bool {
-	return err != nil && strings.HasPrefix(err.Error(), "the request is malformed: json: unknown field")
+	return err != nil && strings.HasPrefix(err.Error(), unknownField)
 }
 
 // stream sends a request, calls fn for each item of the streamed response, and returns the final message.
@@ -277,7 +314,7 @@ func stream[T any](ctx context.Context, c *Client, method, path string, body any
 		case l.Error != "":
 			return "", errors.New(oneLine(l.Error))
 		case l.Done != "":
-			return l.Done, nil
+			return c.done(l), nil
 		case l.Item != nil:
 			var item T
 			if err := json.Unmarshal(l.Item, &item); err != nil {

@@ -44,6 +44,10 @@ type nodeRequest struct {
 	AcceptPause bool `json:"accept_pause,omitempty"`
 	// For is the planned duration of a detach, in seconds.
 	For float64 `json:"for_seconds,omitempty"`
+	// IfNeeded lets attach, detach and promote succeed if the server is already in the requested state.
+	IfNeeded bool `json:"if_needed,omitempty"`
+	// DryRun makes promote and recover stop after their checks.
+	DryRun bool `json:"dry_run,omitempty"`
 }
 
 type failoverRequest struct {
@@ -59,6 +63,8 @@ type memberRequest struct {
 type addressRequest struct {
 	Address string `json:"address"`
 	Member  string `json:"member"`
+	// IfNeeded lets the command succeed if Member already holds the address.
+	IfNeeded bool `json:"if_needed,omitempty"`
 }
 
 // decodeNodeRequest decodes and validates a command for one backend. It fails if the backend does not exist
@@ -94,6 +100,12 @@ func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
 	}
 	if o.For != 0 && r.verb != "detach" {
 		return o, httpErrorf(http.StatusBadRequest, "for_seconds is only valid for detach")
+	}
+	if o.IfNeeded && !slices.Contains([]string{"attach", "detach", "promote"}, r.verb) {
+		return o, httpErrorf(http.StatusBadRequest, "if_needed is only valid for attach, detach and promote")
+	}
+	if r.dryRun = o.DryRun; o.DryRun && r.verb != "promote" && r.verb != "recover" {
+		return o, httpErrorf(http.StatusBadRequest, "dry_run is only valid for promote and recover")
 	}
 	state := s.deps.Cluster.State()
 	if state.Backend(o.Node) != nil {
@@ -148,11 +160,14 @@ func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (ne
 		}
 		return cluster.State{}, false, conflict("%v", err)
 	}
-	if tried.Epoch == state.Epoch {
+	if tried.Epoch == state.Epoch && !r.dryRun {
 		return *state, false, nil
 	}
 	if err := s.requireQuorum(ctx); err != nil {
 		return cluster.State{}, false, err
+	}
+	if r.dryRun {
+		return *state, false, errDryRun
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
@@ -164,18 +179,29 @@ func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (ne
 	if err != nil {
 		return next, false, fmt.Errorf("the command failed: %w", err)
 	}
+	r.proposed = true
 	return next, true, nil
 }
+
+// refused reports whether a command has failed, and is known not to have been applied.
+func refused(err error) bool { return err != nil && statusOf(err) != http.StatusGatewayTimeout }
 
 func (s *Server) attach(ctx context.Context, r *request) error {
 	o, err := s.decodeNodeRequest(r)
 	if err != nil {
 		return err
 	}
-	if b := s.deps.Cluster.State().Backend(o.Node); b != nil && b.Status != cluster.StatusDetached && b.Rebuild {
+	attached := func() bool {
+		b := s.deps.Cluster.State().Backend(o.Node)
+		return b != nil && b.Status != cluster.StatusDetached
+	}
+	if b := s.deps.Cluster.State().Backend(o.Node); b != nil && b.AwaitsRebuild() && !o.IfNeeded {
 		return conflict("%s has status %s and must be rebuilt: run pgproxy recover %s", b.Name, b.Status, b.Name)
 	}
-	if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAttach, Backend: o.Node}); err != nil {
+	// The check follows the command, because another request may attach the server at the same time.
+	if _, _, err = s.propose(ctx, r, cluster.Command{Kind: cluster.KindAttach, Backend: o.Node}); refused(err) && o.IfNeeded && attached() {
+		return r.out.endReached(true, "%s is already attached", o.Node)
+	} else if err != nil {
 		return err
 	}
 	return r.out.end("%s is attached and will be used as soon as it passes the health checks", o.Node)
@@ -202,7 +228,7 @@ func (s *Server) detach(ctx context.Context, r *request) error {
 		return err
 	}
 	if !changed {
-		return conflict("%s is already detached", o.Node)
+		return r.out.endReached(o.IfNeeded, "%s is already detached", o.Node)
 	}
 	return r.out.end("%s is detached", o.Node)
 }
@@ -236,7 +262,7 @@ func (s *Server) failover(ctx context.Context, r *request) error {
 		return err
 	}
 	if !changed {
-		return r.out.end("failover was already %s", word)
+		return r.out.endUnchanged("failover was already %s", word)
 	}
 	w := Watchdog{Failover: *o.On, External: !s.deps.Cluster.State().FailsOver(s.deps.Managed), Patroni: s.deps.Patroni}
 	return r.out.end("failover is %s", w.FailoverText())
@@ -376,7 +402,7 @@ func (s *Server) moveAddress(ctx context.Context, r *request) error {
 		return err
 	}
 	if !changed {
-		return conflict("%s already holds %s", o.Member, address)
+		return r.out.endReached(o.IfNeeded, "%s already holds %s", o.Member, address)
 	}
 	return r.out.end("%s is moving to %s", address, o.Member)
 }

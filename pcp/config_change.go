@@ -50,11 +50,16 @@ type ConfigChange struct {
 	Document *string           `json:"document,omitempty"` // replaces all values
 	// Revision, if not nil, is the revision that the change must replace.
 	Revision *uint64 `json:"revision,omitempty"`
+	// IfNeeded skips the keys in Unset that are not shared. Client.IfNeeded sets it too.
+	IfNeeded bool `json:"if_needed,omitempty"`
+	// DryRun stops after the members' checks. No server tries the settings, because that applies them for a moment.
+	DryRun bool `json:"dry_run,omitempty"`
 }
 
 // ChangeConfig changes the shared configuration, passes warnings to fn, and waits until the reachable hosts have
 // applied the change. It works only on the Unix socket.
 func (c *Client) ChangeConfig(ctx context.Context, change ConfigChange, fn func(Event) error) (string, error) {
+	change.IfNeeded = change.IfNeeded || c.ifNeeded
 	done, err := stream(ctx, c, http.MethodPost, "config/shared", change, fn)
 	if isUnknownRequest(err) {
 		err = errNoConfigCommands
@@ -90,7 +95,7 @@ func (s *Server) changeConfig(ctx context.Context, r *request) error {
 		return conflict("%v; nothing was changed", oneError(err))
 	}
 	if len(next.Changed) == 0 {
-		return r.out.end("the shared configuration already has these values; nothing was changed")
+		return r.out.endUnchanged("the shared configuration already has these values; nothing was changed")
 	}
 	// An absent member of release 1.2.0 would not object, and could not apply the configuration when it returns.
 	for _, key := range []string{"failover.tolerance", "failover.restart_after_update"} {
@@ -100,6 +105,9 @@ func (s *Server) changeConfig(ctx context.Context, r *request) error {
 	}
 	if err := s.checkEverywhere(ctx, r, next); err != nil {
 		return conflict("%v; nothing was changed", err)
+	}
+	if o.DryRun {
+		return r.out.endDryRun("this would change %s", strings.Join(next.Changed, ", "))
 	}
 	if err := s.trySettings(ctx, r, next, reports); err != nil {
 		return conflict("%v; nothing was changed", err)
@@ -137,7 +145,7 @@ func (d *SharedDeps) next(o ConfigChange, reports cluster.Reports) (*cluster.Sha
 	for _, key := range o.Unset {
 		n := len(values)
 		maps.DeleteFunc(values, func(k, _ string) bool { return strings.HasPrefix(k+".", strings.ToLower(key)+".") })
-		if len(values) == n && !slices.Contains(rejected, key) {
+		if len(values) == n && !slices.Contains(rejected, key) && !o.IfNeeded {
 			return nil, fmt.Errorf("%q is not in the shared configuration", key)
 		}
 	}
@@ -331,7 +339,7 @@ func (s *Server) awaitApplied(ctx context.Context, r *request, doc *cluster.Shar
 			notes[note] = append(notes[note], v.Key)
 		}
 	}
-	sentence := fmt.Sprintf("the shared configuration has revision %d", doc.Revision)
+	sentence := fmt.Sprintf("the shared configuration has revision %d, which changes %s", doc.Revision, strings.Join(doc.Changed, ", "))
 	for _, note := range slices.Sorted(maps.Keys(notes)) {
 		sentence += "; " + strings.Join(notes[note], ", ") + ": " + note
 	}

@@ -2,7 +2,6 @@ package pcp
 
 import (
 	"context"
-	"net/http"
 	"slices"
 	"time"
 
@@ -12,7 +11,7 @@ import (
 // Downgrade is like AcceptLoss for a standby that still has the major version from before an upgrade. It discards every
 // commit since that upgrade. The caller must have made sure that the primary's host is off.
 func (c *Client) Downgrade(ctx context.Context, node string, fn func(Event) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, AcceptLoss: true, HostOff: true}, fn)
+	return c.Switchover(ctx, node, SwitchoverOptions{AcceptLoss: true, HostOff: true}, fn)
 }
 
 // downgradeCommand returns the command that makes node the primary with the old version's data (S14). If node has the new

@@ -47,7 +47,13 @@ type request struct {
 	body   []byte
 	out    *response
 	cutOff *CutOff // non-nil if this member has lost its majority
+	dryRun bool    // propose checks the command and returns errDryRun
+	// proposed is true once the request has changed the cluster state.
+	proposed bool
 }
+
+// errDryRun means that a command would have been proposed.
+var errDryRun = errors.New("this was a dry run")
 
 // flag reports whether the query parameter name is "1" or "true".
 func (r *request) flag(name string) bool {
@@ -156,14 +162,14 @@ func (s *Server) awaitMajority(ctx context.Context, late <-chan time.Time) error
 		if cut == nil || !long && s.deps.Watchdog().Quorum {
 			return nil
 		}
-		refused := httpErrorf(http.StatusServiceUnavailable, "nothing was changed: %v", cut)
+		refusal := httpErrorf(http.StatusServiceUnavailable, "nothing was changed: %v", cut)
 		if long {
-			return refused
+			return refusal
 		}
 		select {
 		case <-again.C:
 		case <-late:
-			return refused
+			return refusal
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -56,7 +56,7 @@ func (s *Server) reportHooks(r *request, results []HookResult) error {
 	case len(delivered) < len(results):
 		return httpErrorf(http.StatusBadGateway, "%s", text)
 	default:
-		return r.out.end("%s", text)
+		return r.out.endUnchanged("%s", text)
 	}
 }
 

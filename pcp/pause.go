@@ -46,7 +46,7 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 		return httpErrorf(http.StatusConflict, "the cluster main has no backends, and pausing it would not pause the other clusters")
 	}
 	before := s.deps.Cluster.State().Paused
-	next, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindPause, Until: expected})
+	next, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindPause, Until: expected})
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 	case err != nil:
 		return err
 	case len(running) == 0:
-		return r.out.end("%s; nothing runs on the primary", word)
+		return r.out.endWith(Effect{Changed: &changed}, "%s; nothing runs on the primary", word)
 	case wait > 0 && running.total() > 0:
 		return conflict("%s, but after %v %s", word, wait, running)
 	case wait > 0:
@@ -70,7 +70,7 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 		// success.
 		return conflict("%s, but %s", word, running)
 	}
-	return r.out.end("%s; %s", word, running)
+	return r.out.endWith(Effect{Changed: &changed}, "%s; %s", word, running)
 }
 
 // pauseProgress is the stream item of the pause command. It lists the sessions that still run on the primary.
@@ -217,7 +217,7 @@ func (s *Server) resume(ctx context.Context, r *request) error {
 		return err
 	}
 	if !changed {
-		return r.out.end("the cluster was not paused")
+		return r.out.endUnchanged("the cluster was not paused")
 	}
 	return r.out.end("resumed after %v", time.Since(paused.Since).Round(time.Second))
 }

@@ -77,8 +77,9 @@ func (w *workReporter) report(ctx context.Context, state *cluster.State) error {
 
 // expectedPause is the pause of a planned change, with its largest part. It is zero if the pause is unknown.
 type expectedPause struct {
-	length time.Duration
-	cause  string
+	movesDisk bool // length lacks the time for moving a DRBD disk, which cannot be measured in advance
+	length    time.Duration
+	cause     string
 }
 
 // include accounts for work that takes d, and runs at the same time as the other work.
@@ -90,10 +91,14 @@ func (p *expectedPause) include(d time.Duration, what string) {
 
 // String returns the sentence for a plan.
 func (p expectedPause) String() string {
-	if p.length < cluster.LongReplay {
-		return fmt.Sprintf("the expected pause of writes is %v", p.length)
+	text := fmt.Sprintf("the expected pause of writes is %v", p.length)
+	if p.movesDisk {
+		text += " plus the time to move the DRBD disk and start the server on it"
 	}
-	return fmt.Sprintf("the expected pause of writes is %v, because %s", p.length, p.cause)
+	if p.length >= cluster.LongReplay {
+		text += ", because " + p.cause
+	}
+	return text
 }
 
 // preparation does the slow work of a planned change while clients are still served. It changes no role or setting.
@@ -123,7 +128,7 @@ func (p *preparation) run(ctx context.Context) (expected expectedPause, err erro
 	case state.Format < cluster.Release130:
 		return expectedPause{}, p.say("", "pause_unknown", "the pause of writes cannot be estimated until all members run release 1.3.0")
 	case target != nil && state.Shares(primary.Name, target.Name):
-		target = nil
+		target, expected.movesDisk = nil, true
 	case target != nil:
 		err = p.awaitTarget(ctx, primary, target, &expected)
 	}
@@ -241,7 +246,7 @@ func (s *Server) preparePromote(ctx context.Context, r *request) error {
 		return err
 	}
 	if s.recoveringPrimary(ctx) != nil {
-		return r.out.end("the primary is in crash recovery, and will be stopped")
+		return r.out.endUnchanged("the primary is in crash recovery, and will be stopped")
 	}
 	if err := s.checkPromote(ctx, o.Node); err != nil {
 		return err
@@ -251,9 +256,9 @@ func (s *Server) preparePromote(ctx context.Context, r *request) error {
 		return err
 	}
 	if expected.length == 0 {
-		return r.out.end("the pause of writes cannot be estimated now")
+		return r.out.endUnchanged("the pause of writes cannot be estimated now")
 	}
-	return r.out.end("%v", expected)
+	return r.out.endUnchanged("%v", expected)
 }
 
 // PrepareSwitchover runs checkpoints and lets node catch up, and returns a sentence with the expected pause of a switchover.

@@ -39,7 +39,7 @@ func (s *Server) profile(ctx context.Context, r *request) error {
 	if err := r.out.item(taken.Bytes()); err != nil {
 		return err
 	}
-	return r.out.end("%s profiled for %v", s.deps.Member, length)
+	return r.out.endUnchanged("%s profiled for %v", s.deps.Member, length)
 }
 
 func (s *Server) awaitProfile(ctx context.Context, r *request, length time.Duration) error {

@@ -12,13 +12,44 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// promote performs a switchover. It waits until the operation has finished, and then up to followWait for the
-// other servers to stream from the new primary. If the request sets AcceptLoss, promote replaces a lost
-// primary instead.
+// promote makes a standby the primary.
 func (s *Server) promote(ctx context.Context, r *request) error {
 	o, err := s.decodeNodeRequest(r)
 	if err != nil {
 		return err
+	}
+	if o.IfNeeded && s.becomesPrimary(ctx, r, o.Node) {
+		return r.out.endReached(true, "%s is already the primary", o.Node)
+	}
+	switch err = s.changePrimary(ctx, r, o); {
+	case errors.Is(err, errDryRun):
+		return r.out.endDryRun("%s would become the primary instead of %s", o.Node, s.deps.Cluster.State().LastPrimary())
+	case o.IfNeeded && refused(err) && !r.proposed && s.becomesPrimary(ctx, r, o.Node): // Another request was faster.
+		return r.out.endReached(true, "%s is already the primary", o.Node)
+	}
+	return err
+}
+
+// becomesPrimary waits for a running operation, and reports whether node is then the primary and up.
+func (s *Server) becomesPrimary(ctx context.Context, r *request, node string) bool {
+	work := s.newWorkReporter(r.sendEvent)
+	err := s.follow(ctx, r, func(state *cluster.State) (bool, error) {
+		// A failover may be waiting for this very command.
+		awaited := state.Operation != nil && (state.Operation.Kind.Planned() || state.Operation.Promotes(node))
+		if !awaited || time.Since(work.advanced) > promoteWait {
+			return true, nil
+		}
+		return false, work.report(ctx, state)
+	})
+	state := s.deps.Cluster.State()
+	return err == nil && state.Operation == nil && state.UpPrimary() != nil && state.Primary == node
+}
+
+// changePrimary performs a switchover. It waits until the operation has finished, and then up to followWait for the
+// other servers to stream from the new primary. If the request sets AcceptLoss, it replaces a lost primary instead.
+func (s *Server) changePrimary(ctx context.Context, r *request, o nodeRequest) error {
+	if o.DryRun {
+		o.Wait = 0
 	}
 	if reports := s.recoveringPrimary(ctx); reports != nil && !o.HostOff {
 		return s.interruptRecovery(ctx, r, o, reports)

@@ -2,8 +2,10 @@ package pcp
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -31,6 +33,9 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		return conflict("recover requires failover.mode: managed")
 	}
 	next, _, err := s.proposeRecovery(ctx, r, o)
+	if errors.Is(err, errDryRun) {
+		return r.out.endDryRun("%s would be rebuilt", o.Node)
+	}
 	if err != nil {
 		return err
 	}
@@ -40,6 +45,7 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 	}
 	id, agent := b.Recovery.ID, b.Agent
 	var done time.Time
+	waitsSince := time.Now() // since when the rebuilt server has neither streamed nor advanced
 	var last []byte
 	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
 		over, err := recoveryResult(state, id, o.Node)
@@ -56,7 +62,13 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		case err != nil || over:
 			return false, nil // keep waiting: the leader may be changing, or the server does not stream yet
 		}
-		p := progressOf(agentReport(reports, agent, o.Node), id)
+		l := agentReport(reports, agent, o.Node)
+		if !awaitsStream(l, id) {
+			waitsSince = time.Now()
+		} else if time.Since(waitsSince) > rebuiltWait {
+			return true, s.notInService(l)
+		}
+		p := progressOf(l, id)
 		data, err := json.Marshal(p)
 		if err != nil || bytes.Equal(data, last) {
 			return false, err
@@ -64,6 +76,30 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		last = data
 		return false, r.out.item(p)
 	})
+}
+
+// rebuiltWait is how long recover waits for a server that has its new data, has no work left, and is not in service.
+const rebuiltWait = time.Minute
+
+// awaitsStream reports whether the agent has completed the rebuild with the given ID, and its server makes no progress.
+func awaitsStream(l *cluster.Local, id uint64) bool {
+	rebuilt := l != nil && l.Recovery == id && l.Rebuilt && !l.Replaying
+	return rebuilt && (l.Work.Kind == "" || l.Work.Stalled())
+}
+
+// notInService returns the error for a rebuilt server that does not come into service.
+func (s *Server) notInService(l *cluster.Local) error {
+	why := cmp.Or(l.Trouble, "it does not stream from the primary")
+	if err := s.deps.Observations()[l.Backend].Err; err != nil {
+		why = "the members cannot query it: " + oneLine(Brief(err.Error()))
+	}
+	return conflict("%s has its new data, but after %v %s; check its server log, listen_addresses and pg_hba.conf. %s",
+		l.Backend, rebuiltWait, why, joinAgain(l.Backend))
+}
+
+// joinAgain returns the advice for a server that has lost its configuration.
+func joinAgain(node string) string {
+	return "A rebuild keeps the server's own configuration files. If PostgreSQL was reinstalled, run pgproxy leave on the host of " + node + ", and then pgproxy join"
 }
 
 func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeRequest) (cluster.State, bool, error) {

@@ -63,6 +63,7 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	}
 	sentence := fmt.Sprintf("%s reloaded its configuration; ", s.deps.Member)
 	changed, before := done.Changed, done.Before
+	effect := Effect{Changed: new(len(changed) > 0)}
 	// If the backends in the file differ from the cluster state, drop their keys from the lists, because
 	// done.Differs describes those changes in more detail.
 	if done.Differs != "" {
@@ -75,7 +76,7 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	case len(before) > 0:
 		sentence += fmt.Sprintf("no changes since the automatic reload at %s UTC, which applied: %s", done.At.UTC().Format(time.DateTime), strings.Join(before, ", "))
 	case done.Differs != "":
-		return r.out.end("%s%s", sentence, s.describePendingBackends(ctx, done))
+		return r.out.endWith(effect, "%s%s", sentence, s.describePendingBackends(ctx, done))
 	default:
 		sentence += "no keys or referenced files have changed"
 	}
@@ -88,7 +89,7 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	if done.Differs != "" {
 		sentence += "; " + s.describePendingBackends(ctx, done)
 	}
-	return r.out.end("%s", sentence)
+	return r.out.endWith(effect, "%s", sentence)
 }
 
 // describePendingBackends describes a change of the backends that is not in effect yet, and names the members

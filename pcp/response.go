@@ -14,6 +14,15 @@ type responseLine struct {
 	Item  json.RawMessage `json:"item,omitempty"`
 	Done  string          `json:"done,omitempty"`
 	Error string          `json:"error,omitempty"`
+	Effect
+}
+
+// Effect says what a successful command has done.
+type Effect struct {
+	// Changed is true if the command has changed something. It is nil if the member runs a release before 1.4.0.
+	Changed *bool `json:"changed,omitempty"`
+	// WouldChange is true if the command has changed nothing only because it was a dry run.
+	WouldChange bool `json:"would_change,omitempty"`
 }
 
 // response writes the response to one request.
@@ -71,10 +80,32 @@ func (a *response) item(v any) error {
 // keepAlive sends the line {} to show the client that a stream is still open.
 func (a *response) keepAlive() error { return a.write(http.StatusOK, responseLine{}) }
 
-// end sends the message that reports the success of a command. It is the last line of a stream.
+// end sends the message that reports the success of a command that has changed something. It is the last line of a stream.
 func (a *response) end(format string, args ...any) error {
+	return a.endWith(Effect{Changed: new(true)}, format, args...)
+}
+
+// endUnchanged is like end, for a command that has changed nothing.
+func (a *response) endUnchanged(format string, args ...any) error {
+	return a.endWith(Effect{Changed: new(false)}, format, args...)
+}
+
+// endDryRun is like end, for a dry run. The message says what the command would have done.
+func (a *response) endDryRun(format string, args ...any) error {
+	return a.endWith(Effect{Changed: new(false), WouldChange: true}, format+"; nothing was changed", args...)
+}
+
+// endReached ends a command that finds the cluster in the requested state. That is an error unless ifNeeded is set.
+func (a *response) endReached(ifNeeded bool, format string, args ...any) error {
+	if !ifNeeded {
+		return conflict(format, args...)
+	}
+	return a.endUnchanged(format+"; nothing was changed", args...)
+}
+
+func (a *response) endWith(e Effect, format string, args ...any) error {
 	a.done = fmt.Sprintf(format, args...)
-	return a.write(http.StatusOK, responseLine{Done: a.done})
+	return a.write(http.StatusOK, responseLine{Done: a.done, Effect: e})
 }
 
 // fail sends err as the response, or as the last line of a stream.

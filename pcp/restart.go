@@ -105,7 +105,7 @@ func (s *Server) planRestart(ctx context.Context, r *request) error {
 	if err := r.out.item(restartItem{Plan: &plan}); err != nil {
 		return err
 	}
-	return r.out.end("nothing was changed")
+	return r.out.endUnchanged("nothing was changed")
 }
 
 // restart restarts the servers one at a time, and stops at the first failure. Each step is one command in the
@@ -120,7 +120,7 @@ func (s *Server) restart(ctx context.Context, r *request) error {
 		return conflict("%v", ErrPlanChanged)
 	}
 	if len(plan.Steps) == 0 && s.deps.Cluster.State().Restart == nil {
-		return r.out.end("no server needs a restart")
+		return r.out.endUnchanged("no server needs a restart")
 	}
 	next, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindRestart, Due: run.due})
 	if err != nil {

@@ -120,10 +120,11 @@ func (s *Server) forgetSlots(ctx context.Context, r *request) error {
 	if len(o.Slots) == 0 {
 		return httpErrorf(http.StatusBadRequest, "the request names no slot")
 	}
-	if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindForgetSlots, Due: o.Slots}); err != nil {
+	_, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindForgetSlots, Due: o.Slots})
+	if err != nil {
 		return err
 	}
-	return r.out.end("the loss of %s is no longer reported", strings.Join(o.Slots, ", "))
+	return r.out.endWith(Effect{Changed: &changed}, "the loss of %s is no longer reported", strings.Join(o.Slots, ", "))
 }
 
 func slotNames(slots []cluster.SlotCopies) string {

@@ -132,7 +132,7 @@ func (s *Server) planUpgrade(ctx context.Context, r *request) error {
 	if err := r.out.item(upgradeItem{Plan: &plan}); err != nil {
 		return err
 	}
-	return r.out.end("nothing was changed")
+	return r.out.endUnchanged("nothing was changed")
 }
 
 // upgrade begins an upgrade, and only watches it from then on.

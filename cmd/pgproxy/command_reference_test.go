@@ -22,6 +22,11 @@ const commandReferenceIntroduction = "# Command reference\n\n<!-- Generated from
 // TestCommandReferencePage checks that the manual's command reference matches the help texts.
 func TestCommandReferencePage(t *testing.T) {
 	root := newRootCommand()
+	for _, cmd := range root.Commands() {
+		if cmd.GroupID == "" {
+			t.Errorf("the command %s is in no group of the help, want an entry in tasks", cmd.Name())
+		}
+	}
 	var index, sections strings.Builder
 	for _, group := range root.Groups() {
 		fmt.Fprintf(&index, "\n%s\n\n| command | purpose |\n|---|---|\n", group.Title)

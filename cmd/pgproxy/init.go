@@ -28,8 +28,9 @@ password, except superusers and roles with REPLICATION, can log in through pgpro
 
 The command creates two roles with random passwords, installs the event triggers, adds a block for
 the members to pg_hba.conf, and raises the settings that replication needs. It restarts PostgreSQL
-only if a setting requires that. It then writes the files in /etc/pgproxy, starts the service, and
-prints the commands for the next hosts.
+only if a setting requires that, and then leaves the server under pgproxy instead of its package's
+unit. It writes the files in /etc/pgproxy, starts the service, and prints the commands for the next
+hosts.
 
 The command shows its plan and asks before it changes anything. After an interruption, run it
 again. It refuses a standby, a virtual IP that is in use, a host that was set up in another way,

@@ -87,15 +87,15 @@ func newRootCommand() *cobra.Command {
 		Use:   "pgproxy",
 		Short: "A PostgreSQL proxy with pooling, load balancing and failover",
 		Long: `pgproxy is a PostgreSQL proxy with connection pooling, load balancing and automatic failover.
-The service commands set it up and run it. The operator commands query and control a running
-cluster.
+To begin, run "pgproxy init" on the host of your PostgreSQL server.
 
-By default, the operator commands connect to the member on this host through its Unix socket,
-which accepts root and the user that pgproxy runs as. With --host or --port they connect over
-TLS, and both sides must have the same secret: either the members' secret (--secret-file,
-watchdog.secret_file) or the operator token (--token-file, pcp.token_file). The environment
-variables PGPROXY_SOCKET and PGPROXY_HOST set defaults for --socket and --host. With -o json
-they print JSON.
+The operator commands, such as status and promote, query and control a running cluster. By default,
+they connect to the member on this host through its Unix socket, which accepts root and the user
+that pgproxy runs as. With --host or --port they connect over TLS, and both sides must have the
+same secret: either the members' secret (--secret-file, watchdog.secret_file) or the operator token
+(--token-file, pcp.token_file). The environment variables PGPROXY_SOCKET and PGPROXY_HOST set
+defaults for --socket and --host. With -o json they print JSON, in which "changed" says whether a
+command has changed something.
 
 You can connect to any member. It forwards commands to the leader and collects data from the
 other members. Only health, profile, reload and stop apply to the one member that you connect
@@ -133,20 +133,19 @@ Exit status, unless the help of a command says otherwise:
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return usageError{fmt.Errorf("%w; see %s --help", err, cmd.CommandPath())}
 	})
-	const service, operator = "service", "operator"
-	root.AddGroup(&cobra.Group{ID: service, Title: "Service commands:"}, &cobra.Group{ID: operator, Title: "Operator commands:"})
 	for _, cmd := range commands() {
-		if cmd.GroupID = service; cmd.Args == nil {
+		if cmd.Args == nil {
 			cmd.Args = noArgs
 		}
 		root.AddCommand(cmd)
 	}
 	for _, cmd := range console.Commands() {
-		if cmd.GroupID = operator; cmd.Name() == "upgrade" {
+		if cmd.Name() == "upgrade" {
 			cmd.AddCommand(upgradeHostCommands()...)
 		}
 		root.AddCommand(cmd)
 	}
+	groupByTask(root)
 	return root
 }
 

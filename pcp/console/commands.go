@@ -17,7 +17,7 @@ import (
 // controlCommands returns the commands that act on the cluster or on a member.
 func (c *console) controlCommands() []*cobra.Command {
 	return []*cobra.Command{
-		{
+		c.repeatable("NODE is not detached", &cobra.Command{
 			Use:   "attach NODE",
 			Short: "Put a detached server back into service",
 			Long: `Put a server back into service after "pgproxy detach". pgproxy starts using it as soon as it
@@ -28,11 +28,11 @@ A server that failed and has come back does not need this command. It rejoins au
 			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 				return client.Attach(ctx, args[0])
 			}),
-		},
-		c.detachCommand(),
+		}),
+		c.repeatable("NODE is already detached", c.detachCommand()),
 		c.adoptCommand(),
-		c.recoverCommand(),
-		c.promoteCommand(),
+		c.withDryRun(c.recoverCommand()),
+		c.withDryRun(c.repeatable("NODE is already the primary", c.promoteCommand())),
 		c.restartCommand(),
 		c.upgradeCommand(),
 		c.configCommand(),
@@ -222,9 +222,7 @@ example after a restore. pgproxy then only sends the writes to NODE, and changes
 command is rejected while an attached server runs as a primary on a newer timeline.`,
 		Args: exactArgs("NODE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
-			if err := c.prompt.confirm(func() string {
-				return printable(fmt.Sprintf("Use the data of %s for the whole cluster? If pgproxy manages the other servers, it will rebuild them and delete their old data.", args[0]))
-			}); err != nil {
+			if err := c.prompt.confirm(func() string { return adoptPrompt(ctx, client, args[0]) }); err != nil {
 				return "", err
 			}
 			return client.Adopt(ctx, args[0])
@@ -243,7 +241,7 @@ watchdog" to see which member holds each one.`,
 			return usage("usage: vip move ADDRESS MEMBER; pgproxy watchdog shows which member holds each virtual IP")
 		},
 	}
-	vip.AddCommand(&cobra.Command{
+	vip.AddCommand(c.repeatable("MEMBER already holds ADDRESS", &cobra.Command{
 		Use:   "move ADDRESS MEMBER",
 		Short: "Move a virtual IP to another member",
 		Long: `Move a virtual IP to MEMBER, for example before maintenance on the host that holds it. Running
@@ -257,13 +255,12 @@ cannot be moved, because it always follows the primary.`,
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			return client.MoveAddress(ctx, args[0], args[1])
 		}),
-	})
+	}))
 	return vip
 }
 
 func (c *console) promoteCommand() *cobra.Command {
-	var wait time.Duration
-	var acceptLoss, acceptPause, hostOff, loseSlots bool
+	var o pcp.SwitchoverOptions
 	cmd := &cobra.Command{
 		Use:     "promote NODE",
 		Aliases: []string{"switchover"},
@@ -304,46 +301,53 @@ exit status is 0 if NODE has become the primary, and 1 if the command failed or 
 		Example: "  pgproxy promote h2 --wait 5m",
 		Args:    exactArgs("NODE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
-			if wait < 0 {
-				return "", usage("--wait %v is negative", wait)
-			}
-			if hostOff && !acceptLoss {
-				return "", usage("--host-is-off needs --accept-loss")
-			}
-			if acceptLoss {
-				if wait != 0 {
-					return "", usage("--wait cannot be combined with --accept-loss")
-				}
-				promote, question := client.AcceptLoss, " the primary and discard the commits that exist only on the lost primary?"
-				if hostOff {
-					promote, question = client.Downgrade, " the primary with the old major version, and discard every commit since the upgrade?"
-				}
-				if err := c.prompt.confirm(func() string { return changeLines(ctx, client, args[0]) + printable("Make "+args[0]+question) }); err != nil {
-					return "", err
-				}
-				sentence, err := promote(ctx, args[0], c.printEvent)
-				return sentence, explainInterruption(ctx, err, "the failover")
-			}
-			if c.prompt.asks() {
-				pause, err := client.PrepareSwitchover(ctx, args[0], acceptPause, c.printEvent)
-				if err != nil {
-					return "", err
-				}
-				fmt.Fprintln(c.prompt.out, printable(pause))
-			}
-			if err := c.prompt.confirm(func() string { return promotePrompt(ctx, client, args[0], wait > 0) }); err != nil {
-				return "", err
-			}
-			sentence, err := client.Switchover(ctx, args[0], pcp.SwitchoverOptions{Wait: wait, LoseSlots: loseSlots, AcceptPause: acceptPause}, c.printEvent)
-			return sentence, explainInterruption(ctx, err, "the switchover")
+			return c.promote(ctx, client, args[0], o)
 		}),
 	}
-	cmd.Flags().DurationVar(&wait, "wait", 0, "wait up to this long for running transactions before starting the switchover")
-	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "replace a lost primary and discard the commits that exist only on it")
-	cmd.Flags().BoolVar(&acceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
-	cmd.Flags().BoolVar(&hostOff, "host-is-off", false, "with --accept-loss, confirm that the primary's host is off, and return to the version from before an upgrade")
-	cmd.Flags().BoolVar(&loseSlots, "lose-slots", false, "switch over even if protected logical slots have no ready copy on NODE")
+	cmd.Flags().DurationVar(&o.Wait, "wait", 0, "wait up to this long for running transactions before starting the switchover")
+	cmd.Flags().BoolVar(&o.AcceptLoss, "accept-loss", false, "replace a lost primary and discard the commits that exist only on it")
+	cmd.Flags().BoolVar(&o.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
+	cmd.Flags().BoolVar(&o.HostOff, "host-is-off", false, "with --accept-loss, confirm that the primary's host is off, and return to the version from before an upgrade")
+	cmd.Flags().BoolVar(&o.LoseSlots, "lose-slots", false, "switch over even if protected logical slots have no ready copy on NODE")
 	return c.confirmable(cmd)
+}
+
+func (c *console) promote(ctx context.Context, client *pcp.Client, node string, o pcp.SwitchoverOptions) (string, error) {
+	switch {
+	case o.Wait < 0:
+		return "", usage("--wait %v is negative", o.Wait)
+	case o.HostOff && !o.AcceptLoss:
+		return "", usage("--host-is-off needs --accept-loss")
+	case o.AcceptLoss && o.Wait != 0:
+		return "", usage("--wait cannot be combined with --accept-loss")
+	}
+	if c.prompt.asks() && !(c.ifNeeded && isPrimary(ctx, client, node)) {
+		if err := c.confirmPromotion(ctx, client, node, o); err != nil {
+			return "", err
+		}
+	}
+	what := "the switchover"
+	if o.DryRun = c.dryRun; o.AcceptLoss {
+		what = "the failover"
+	}
+	sentence, err := client.Switchover(ctx, node, o, c.printEvent)
+	return sentence, explainInterruption(ctx, err, what)
+}
+
+func (c *console) confirmPromotion(ctx context.Context, client *pcp.Client, node string, o pcp.SwitchoverOptions) error {
+	if o.AcceptLoss {
+		question := " the primary and discard the commits that exist only on the lost primary?"
+		if o.HostOff {
+			question = " the primary with the old major version, and discard every commit since the upgrade?"
+		}
+		return c.prompt.confirm(func() string { return changeLines(ctx, client, node) + printable("Make "+node+question) })
+	}
+	pause, err := client.PrepareSwitchover(ctx, node, o.AcceptPause, c.printEvent)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(c.prompt.out, printable(pause))
+	return c.prompt.confirm(func() string { return promotePrompt(ctx, client, node, o.Wait > 0) })
 }
 
 func (c *console) failoverCommand() *cobra.Command {
@@ -488,14 +492,22 @@ primary. Use this command if the server's data directory is lost or damaged, or 
 "pgproxy status" tells you to.
 
 The new data directory is created next to the old one, which is deleted only when the new
-standby is streaming. The server's configuration files are kept.
+standby is streaming. The server's configuration files are kept. If a reinstallation of
+PostgreSQL has replaced them, use "pgproxy leave" and "pgproxy join" instead.
 
 The command shows the progress and waits for the result. Ctrl-C stops the waiting, but not the
 rebuild. The exit status is 0 if the server was rebuilt, and 1 if the command failed or was
 interrupted.`,
 		Args: exactArgs("NODE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
-			if err := c.prompt.confirm(func() string { return recoverPrompt(ctx, client, args[0], o.FromPrimary) }); err != nil {
+			if o.DryRun = c.dryRun; o.DryRun {
+				sentence, err := client.Rebuild(ctx, args[0], o, func(pcp.Progress) error { return nil })
+				if effects, _ := describeRebuild(ctx, client, args[0], o); err == nil && effects != "" {
+					sentence = effects + " " + sentence
+				}
+				return sentence, err
+			}
+			if err := c.prompt.confirm(func() string { return recoverPrompt(ctx, client, args[0], o) }); err != nil {
 				return "", err
 			}
 			bar := c.newBar(args[0])

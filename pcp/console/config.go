@@ -29,7 +29,8 @@ release 1.1.0 or later on all members.`,
 			return usage("usage: config diff | show | set KEY=VALUE... | unset KEY... | edit | apply FILE")
 		},
 	}
-	config.AddCommand(c.configDiffCommand(), c.configShowCommand(), c.configSetCommand(), c.configUnsetCommand(), c.configEditCommand(), c.configApplyCommand())
+	config.AddCommand(c.configDiffCommand(), c.configShowCommand(), c.withDryRun(c.configSetCommand()),
+		c.withDryRun(c.repeatable("a key is not shared", c.configUnsetCommand())), c.configEditCommand(), c.withDryRun(c.configApplyCommand()))
 	return config
 }
 

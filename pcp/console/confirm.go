@@ -2,6 +2,7 @@ package console
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,7 +23,7 @@ type confirmer struct {
 	in          io.Reader
 	out         io.Writer
 	interactive bool // true if both in and out are terminals
-	yes         bool // true if --yes was given
+	yes         bool // true if --yes or --dry-run was given
 }
 
 // errNotConfirmed is returned if the operator declines the prompt.
@@ -63,50 +64,88 @@ func (a *confirmer) confirm(question func() string) error {
 	return errNotConfirmed
 }
 
-// recoverPrompt returns the confirmation prompt for rebuilding node. It returns "" if node is unknown or the
-// primary, or if the query fails.
-func recoverPrompt(ctx context.Context, client *pcp.Client, node string, fromPrimary bool) string {
-	nodes, err := client.Nodes(ctx)
-	if err != nil {
+// recoverPrompt returns the confirmation prompt for rebuilding node, or "" if describeRebuild has no description.
+func recoverPrompt(ctx context.Context, client *pcp.Client, node string, o pcp.RebuildOptions) string {
+	effects, source := describeRebuild(ctx, client, node, o)
+	if effects == "" {
 		return ""
 	}
-	primary, is := "the primary", ""
+	return printable(effects + " Replace its data with " + source + "?")
+}
+
+// describeRebuild says what a rebuild of node deletes and risks, and where the new data comes from. It returns "" if
+// node is unknown or the primary, or if the query fails.
+func describeRebuild(ctx context.Context, client *pcp.Client, node string, o pcp.RebuildOptions) (effects, source string) {
+	nodes, _ := client.Nodes(ctx) // The command itself reports the error.
+	i := slices.IndexFunc(nodes, func(n pcp.Node) bool { return n.Name == node && n.Role != "primary" })
+	if i < 0 {
+		return "", ""
+	}
+	n := nodes[i]
+	if effects = node + " is " + n.Status + "."; n.Status == "up" && n.LagBytes != nil {
+		effects = fmt.Sprintf("%s is a healthy standby, %s behind.", node, size(*n.LagBytes))
+	}
+	if o.InPlace {
+		effects += " Its data directory is deleted first."
+	} else {
+		effects += " Its data directory is deleted when the new copy streams."
+	}
+	switch others := workingStandbys(nodes, node); {
+	case len(others) > 0:
+		effects += " These standbys remain: " + strings.Join(others, ", ") + "."
+	case o.InPlace:
+		effects += " It is the last standby, so only the primary has the data until the rebuild is complete."
+	default:
+		effects += " It is the last standby."
+	}
+	health, _ := client.Health(ctx) // Without it, the text only lacks the warning.
+	if !o.FromPrimary && slices.ContainsFunc(health, func(h pcp.Health) bool { return h.Name == node && h.Agent != nil && h.Agent.RebuildCommand }) {
+		return effects + " A restored backup cannot be promoted until it has replayed the archive, which can take hours.", "agent.rebuild_command"
+	}
+	return effects, "a new base backup from " + cmp.Or(primaryOf(nodes), "the primary")
+}
+
+// workingStandbys returns the names of the standbys that are up, other than except.
+func workingStandbys(nodes []pcp.Node, except string) (names []string) {
 	for _, n := range nodes {
-		switch {
-		case n.Role == "primary" && n.Name == node:
-			return ""
-		case n.Role == "primary":
-			primary = n.Name
-		case n.Name != node:
-		case n.Status == "up" && n.LagBytes != nil:
-			is = fmt.Sprintf("a healthy standby, %s behind", size(*n.LagBytes))
-		default:
-			is = n.Status
+		if n.Name != except && n.Role == "standby" && n.Status == "up" {
+			names = append(names, n.Name)
 		}
 	}
-	if is == "" {
-		return ""
+	return names
+}
+
+// primaryOf returns the name of the primary, or "".
+func primaryOf(nodes []pcp.Node) string {
+	if i := slices.IndexFunc(nodes, func(n pcp.Node) bool { return n.Role == "primary" }); i >= 0 {
+		return nodes[i].Name
 	}
-	health, _ := client.Health(ctx) // Without it, the prompt only lacks the warning.
-	if !fromPrimary && slices.ContainsFunc(health, func(h pcp.Health) bool { return h.Name == node && h.Agent != nil && h.Agent.RebuildCommand }) {
-		return printable(fmt.Sprintf("%s is %s. A restored backup cannot be promoted until it has replayed the archive, which can take hours. Replace its data with agent.rebuild_command?", node, is))
+	return ""
+}
+
+func isPrimary(ctx context.Context, client *pcp.Client, node string) bool {
+	nodes, _ := client.Nodes(ctx) // The command itself reports the error.
+	return primaryOf(nodes) == node
+}
+
+// adoptPrompt returns the confirmation prompt for adopting node.
+func adoptPrompt(ctx context.Context, client *pcp.Client, node string) string {
+	nodes, _ := client.Nodes(ctx) // Without them, the prompt only lacks the names.
+	var others []string
+	for _, n := range nodes {
+		if n.Name != node {
+			others = append(others, n.Name)
+		}
 	}
-	return printable(fmt.Sprintf("%s is %s. Replace its data with a new base backup from %s?", node, is, primary))
+	return printable(fmt.Sprintf("If pgproxy manages the servers, it will rebuild %s and delete the old data there, so that no standby is left until a rebuild is complete. "+
+		"Use the data of %s for the whole cluster?", cmp.Or(strings.Join(others, " and "), "all others"), node))
 }
 
 // promotePrompt returns the confirmation prompt for a switchover to node. Unless waits is true, the prompt
 // lists the long transactions that the switchover would abort.
 func promotePrompt(ctx context.Context, client *pcp.Client, node string, waits bool) string {
-	nodes, err := client.Nodes(ctx)
-	if err != nil {
-		return ""
-	}
-	primary := ""
-	for _, n := range nodes {
-		if n.Role == "primary" {
-			primary = n.Name
-		}
-	}
+	nodes, _ := client.Nodes(ctx) // The command itself reports the error.
+	primary := primaryOf(nodes)
 	if primary == "" || primary == node {
 		return ""
 	}

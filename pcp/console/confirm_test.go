@@ -50,11 +50,15 @@ func TestQuestions(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
+	const h3 = "h3 is down. Its data directory is deleted when the new copy streams. These standbys remain: h2. "
 	for want, got := range map[string]string{
-		"h2 is a healthy standby, 0 B behind. Replace its data with a new base backup from h1?": recoverPrompt(t.Context(), client, "h2", false),
-		"h3 is down. Replace its data with a new base backup from h1?":                          recoverPrompt(t.Context(), client, "h3", true),
-		"h3 is down. A restored backup cannot be promoted until it has replayed the archive, which can take hours. " +
-			"Replace its data with agent.rebuild_command?": recoverPrompt(t.Context(), client, "h3", false),
+		"h2 is a healthy standby, 0 B behind. Its data directory is deleted first. It is the last standby, so only the primary has the data until " +
+			"the rebuild is complete. Replace its data with a new base backup from h1?": recoverPrompt(t.Context(), client, "h2", pcp.RebuildOptions{InPlace: true}),
+		h3 + "Replace its data with a new base backup from h1?": recoverPrompt(t.Context(), client, "h3", pcp.RebuildOptions{FromPrimary: true}),
+		h3 + "A restored backup cannot be promoted until it has replayed the archive, which can take hours. " +
+			"Replace its data with agent.rebuild_command?": recoverPrompt(t.Context(), client, "h3", pcp.RebuildOptions{}),
+		"If pgproxy manages the servers, it will rebuild h1 and h3 and delete the old data there, so that no standby is left until a rebuild is " +
+			"complete. Use the data of h2 for the whole cluster?": adoptPrompt(t.Context(), client, "h2"),
 		"Make h2 the primary instead of h1?": promotePrompt(t.Context(), client, "h2", true),
 		"These transactions will be aborted unless they finish in time (use --wait 5m to wait for them):\n" +
 			"  h3/46 app@app nightly 12.0s INSERT INTO demo\nMake h2 the primary instead of h1?": promotePrompt(t.Context(), client, "h2", false),
@@ -63,7 +67,7 @@ func TestQuestions(t *testing.T) {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
-	if got := recoverPrompt(t.Context(), client, "h9", false) + recoverPrompt(t.Context(), client, "h1", false) + promotePrompt(t.Context(), client, "h1", false); got != "" {
+	if got := recoverPrompt(t.Context(), client, "h9", pcp.RebuildOptions{}) + recoverPrompt(t.Context(), client, "h1", pcp.RebuildOptions{}) + promotePrompt(t.Context(), client, "h1", false); got != "" {
 		t.Errorf("%q is asked about an order that is refused", got)
 	}
 }

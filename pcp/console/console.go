@@ -22,6 +22,9 @@ type console struct {
 	target  pcp.Target
 	cluster string // cluster that the requests name; empty if they name none
 	format  string
+
+	ifNeeded, dryRun bool
+	effect           pcp.Effect // of the last request that has succeeded
 }
 
 // These are the values of --output.
@@ -41,7 +44,7 @@ func (c *console) flags(root *cobra.Command) {
 	f.StringVarP(&c.format, "output", "o", formatTable, "output format: table or json")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		c.program, c.notes = cmd.Root().Name(), cmd.ErrOrStderr()
-		c.prompt = newConfirmer(cmd.InOrStdin(), c.notes, c.prompt.yes)
+		c.prompt = newConfirmer(cmd.InOrStdin(), c.notes, c.prompt.yes || c.dryRun)
 		return c.checkFlags(cmd.Flags().Changed)
 	}
 }
@@ -90,7 +93,28 @@ func (c *console) client() (*pcp.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return client.Cluster(c.cluster), nil
+	if c.ifNeeded {
+		client = client.IfNeeded()
+	}
+	return client.Cluster(c.cluster).OnEffect(func(e pcp.Effect) { c.effect = e }), nil
+}
+
+// repeatable adds the --if-needed flag to cmd and returns cmd. reached describes the requested state.
+func (c *console) repeatable(reached string, cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().BoolVar(&c.ifNeeded, "if-needed", false, "succeed and change nothing if "+reached)
+	return cmd
+}
+
+// withDryRun adds the --dry-run flag to cmd and returns cmd.
+func (c *console) withDryRun(cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "show the plan and change nothing")
+	return cmd
+}
+
+// endDryRun records that only --dry-run has prevented a change, and returns the command's result.
+func (c *console) endDryRun() string {
+	c.effect = pcp.Effect{Changed: new(false), WouldChange: true}
+	return "nothing was changed"
 }
 
 func (c *console) json() bool { return c.format == formatJSON }
@@ -132,7 +156,10 @@ func (c *console) printJSON(v any, indent string) error {
 // printResult writes the result message of a command in the selected format.
 func (c *console) printResult(sentence string) error {
 	if c.json() {
-		return c.printJSON(map[string]string{"done": sentence}, "")
+		return c.printJSON(struct {
+			Done string `json:"done"`
+			pcp.Effect
+		}{sentence, c.effect}, "")
 	}
 	return c.print(printable(sentence) + "\n")
 }

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -23,7 +24,8 @@ func TestMemberOfTheFirstRelease(t *testing.T) {
 		return func(w http.ResponseWriter, r *http.Request) {
 			body := new(strings.Builder)
 			if _, err := io.Copy(body, r.Body); err != nil || body.String() != known {
-				http.Error(w, `{"error":"the request is malformed: json: unknown field \"new\""}`, http.StatusBadRequest)
+				field := regexp.MustCompile(`,"(\w+)"`).FindStringSubmatch(body.String())[1]
+				http.Error(w, `{"error":"the request is malformed: json: unknown field \"`+field+`\""}`, http.StatusBadRequest)
 				return
 			}
 			respondWith(`{"done":"`+done+`"}`)(w, r)
@@ -60,6 +62,7 @@ func TestMemberOfTheFirstRelease(t *testing.T) {
 		{"kill h2/7", exitFailure, "h1 runs an earlier release that can terminate only its own sessions; run the command on h2\n"},
 		{"promote h2", exitOK, "h2 is the primary on timeline 2\n"},
 		{"promote h2 --wait 5s", exitFailure, "this member runs an earlier release that does not support --wait; nothing was changed\n"},
+		{"promote h2 --dry-run", exitFailure, "this member runs an earlier release that does not support --dry-run; nothing was changed\n"},
 		{"pause", exitOK, "paused; nothing runs on the primary through h1\n"},
 	} {
 		status, stdout, stderr := operate(t.Context(), strings.Fields(tt.args)...)

@@ -12,7 +12,6 @@ import (
 
 func (c *console) restartCommand() *cobra.Command {
 	var o pcp.RestartOptions
-	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "restart",
 		Short: "Restart all PostgreSQL servers, one at a time",
@@ -40,27 +39,26 @@ the current step. Run the command again within a day to continue with the remain
 				return err
 			}
 			defer client.Close()
-			return c.restart(cmd.Context(), client, o, dryRun)
+			return c.restart(cmd.Context(), client, o)
 		},
 	}
 	cmd.Flags().BoolVar(&o.Pending, "pending", false, "restart only the servers on which a changed setting or a minor update waits for a restart")
 	cmd.Flags().BoolVar(&o.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the plan and change nothing")
-	return c.confirmable(cmd)
+	return c.withDryRun(c.confirmable(cmd))
 }
 
 // restart shows a plan and runs it. If the plan changes in between, for example because the copy of a logical slot
 // becomes ready, it starts once more with the new one.
-func (c *console) restart(ctx context.Context, client *pcp.Client, o pcp.RestartOptions, dryRun bool) error {
-	err := c.planAndRestart(ctx, client, o, dryRun)
+func (c *console) restart(ctx context.Context, client *pcp.Client, o pcp.RestartOptions) error {
+	err := c.planAndRestart(ctx, client, o)
 	if errors.Is(err, pcp.ErrPlanChanged) {
 		fmt.Fprintln(c.notes, "the plan has changed; this is the new one:")
-		err = c.planAndRestart(ctx, client, o, dryRun)
+		err = c.planAndRestart(ctx, client, o)
 	}
 	return err
 }
 
-func (c *console) planAndRestart(ctx context.Context, client *pcp.Client, o pcp.RestartOptions, dryRun bool) error {
+func (c *console) planAndRestart(ctx context.Context, client *pcp.Client, o pcp.RestartOptions) error {
 	plan, err := client.PlanRestartWith(ctx, o, c.printEvent)
 	if err != nil {
 		return err
@@ -69,10 +67,10 @@ func (c *console) planAndRestart(ctx context.Context, client *pcp.Client, o pcp.
 		return err
 	}
 	switch {
-	case dryRun && len(plan.Steps) == 0:
+	case c.dryRun && len(plan.Steps) == 0:
 		return c.printResult("no server needs a restart")
-	case dryRun:
-		return c.printResult("nothing was changed")
+	case c.dryRun:
+		return c.printResult(c.endDryRun())
 	case len(plan.Steps) > 0:
 		if err := c.prompt.confirm(func() string { return "Restart these servers?" }); err != nil {
 			return err

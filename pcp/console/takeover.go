@@ -38,6 +38,11 @@ The other hosts rejoin by themselves. Start them one at a time.`,
 			if err != nil {
 				return "", err
 			}
+			if c.dryRun {
+				if err := c.printTakeoverPlan(plan); err != nil {
+					return "", err
+				}
+			}
 			takeOver := client.Takeover
 			if plan.Stopped != "" {
 				if !ignoreStopped || !acceptLoss {
@@ -47,6 +52,9 @@ The other hosts rejoin by themselves. Start them one at a time.`,
 			}
 			if plan.Loss != "" && !acceptLoss {
 				return "", fmt.Errorf("%s; to give up those commits, run pgproxy takeover --accept-loss; nothing was changed", plan.Loss)
+			}
+			if c.dryRun {
+				return c.endDryRun(), nil
 			}
 			if err := c.prompt.require(plan.Question()); err != nil {
 				return "", err
@@ -58,7 +66,24 @@ The other hosts rejoin by themselves. Start them one at a time.`,
 	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "give up the commits that exist only on the other hosts")
 	cmd.Flags().BoolVar(&ignoreStopped, "ignore-stopped", false, "with --accept-loss, also give up the WAL of stopped servers on running hosts")
 	cmd.Flags().BoolVarP(&c.prompt.yes, "yes", "y", false, "confirm that no other member runs")
-	return cmd
+	return c.withDryRun(cmd)
+}
+
+// printTakeoverPlan prints the consequences of a takeover without the question.
+func (c *console) printTakeoverPlan(plan pcp.TakeoverPlan) error {
+	if c.json() {
+		return c.printJSON(plan, "")
+	}
+	lines := strings.Split(plan.Question(), "\n")
+	return c.printLines(lines[:len(lines)-1])
+}
+
+func (c *console) printLines(lines []string) error {
+	text := ""
+	for _, line := range lines {
+		text += printable(line) + "\n"
+	}
+	return c.print(text)
 }
 
 func (c *console) rejoinCommand() *cobra.Command {

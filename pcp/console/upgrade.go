@@ -16,7 +16,6 @@ import (
 func (c *console) upgradeCommand() *cobra.Command {
 	var o pcp.UpgradeOptions
 	var maxPause time.Duration
-	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "upgrade VERSION",
 		Short: "Upgrade PostgreSQL to a new major version while clients stay connected",
@@ -47,7 +46,7 @@ The old data directories stay until you run "sudo pgproxy upgrade finish" on eac
 				return err
 			}
 			defer client.Close()
-			return c.upgrade(cmd.Context(), client, o, dryRun)
+			return c.upgrade(cmd.Context(), client, o)
 		},
 	}
 	cmd.Flags().DurationVar(&maxPause, "max-pause", pcp.DefaultMaxPause, "roll back if writes have waited this long since the primary's shutdown")
@@ -55,11 +54,10 @@ The old data directories stay until you run "sudo pgproxy upgrade finish" on eac
 	cmd.Flags().BoolVar(&o.SuspendStrict, "suspend-strict", false, "with failover.synchronous: strict, allow commits until a standby is rebuilt")
 	cmd.Flags().BoolVar(&o.LoseSlots, "lose-slots", false, "upgrade from a version before 17 although that loses the logical slots")
 	cmd.Flags().BoolVar(&o.LinkStandby, "link-standby", false, "let the first standby keep its table files instead of copying them")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "rehearse, show the plan and change nothing")
-	return c.confirmable(cmd)
+	return c.withDryRun(c.confirmable(cmd))
 }
 
-func (c *console) upgrade(ctx context.Context, client *pcp.Client, o pcp.UpgradeOptions, dryRun bool) error {
+func (c *console) upgrade(ctx context.Context, client *pcp.Client, o pcp.UpgradeOptions) error {
 	plan, err := client.PlanUpgrade(ctx, o, c.printEvent)
 	if err != nil {
 		return err
@@ -67,8 +65,8 @@ func (c *console) upgrade(ctx context.Context, client *pcp.Client, o pcp.Upgrade
 	if err := c.printUpgradePlan(plan); err != nil {
 		return err
 	}
-	if dryRun {
-		return c.printResult("nothing was changed")
+	if c.dryRun {
+		return c.printResult(c.endDryRun())
 	}
 	if err := c.prompt.confirm(func() string { return fmt.Sprintf("Upgrade to PostgreSQL %d?", plan.To) }); err != nil {
 		return err

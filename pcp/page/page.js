@@ -129,7 +129,7 @@ function verdict() {
   if (operation && !status.watchdog.outage && !state.problems.some(p => p.kind === 'operation_late')) {
     const {from, to, kind, by} = operation, lost = kind === 'failover';
     return {tone: operation.step === 'checkpoint' && !stops ? 'warn' : 'bad', sign: 'warn', since: seconds(operation.since), more: state.problems,
-      head: lost ? `The primary ${from} is lost${to ? `; failing over to ${to}` : ''}.` : `Switching over from ${from} to ${to || 'a standby'}.`,
+      head: lost ? `The primary ${from} is lost${to ? `; failing over to ${to}` : ''}.` : from === to ? `Restarting the primary ${from}.` : `Switching over from ${from} to ${to || 'a standby'}.`,
       text: (by ? `Requested by ${by}. ` : '') + 'Writes are queued and will resume automatically.', act: 'No action is needed unless this takes over a minute.',
       steps: [lost ? 'detect' : 'prepare', 'isolate old primary', 'promote', 'done'], step: STEPS[operation.step] ?? 0};
   }
@@ -144,19 +144,21 @@ function verdict() {
   const p = primary(), change = state.changes[0], standbys = status.nodes.filter(n => n.role === 'standby' && n.status === 'up');
   const cost = change && change.from && now() - seconds(change.at) < 36000 &&
     (change.kind === 'outage' ? `Writes were unavailable for ${change.no_writes_seconds.toFixed(1)} s until ${when(seconds(change.at))}: ${change.reason}.` :
-    `${change.to} took over from ${change.from} at ${when(seconds(change.at))}. Writes were unavailable for ${change.no_writes_seconds.toFixed(1)} s, and ` +
-    (change.lost ? change.lost.transactions ? `${change.lost.transactions} transactions were lost.` : 'no commits were lost.' : `any data loss is unknown until ${change.from} is back.`));
+    (change.to !== change.from ? `${change.to} took over from ${change.from}` : `${change.to} resumed as the primary`) +
+    ` at ${when(seconds(change.at))}. Writes were unavailable for ${change.no_writes_seconds.toFixed(1)} s, and ` +
+    (change.lost ? change.lost.transactions ? `${change.lost.transactions} transactions were lost.` : `no commits were lost${change.emptied_unlogged ? ', but the unlogged tables were emptied' : ''}.` : `any data loss is unknown until ${change.from} is back.`));
+  const calm = state.notes.length ? 'Read the notes below.' : 'No action is needed.';
   const task = status.nodes.find(n => status.tasks[n.name]);
   if (task) {
     const percent = /(\d+)%/.exec(status.tasks[task.name]);
     return {tone: 'info', sign: 'info', since: seconds(task.since), head: `${task.name} is rejoining: ${status.tasks[task.name]}.`, more: state.notes,
-      progress: percent && percent[1] / 100, text: cost || 'Reads and writes continue without this server.', act: 'No action is needed.'};
+      progress: percent && percent[1] / 100, text: cost || 'Reads and writes continue without this server.', act: calm};
   }
   const heirs = standbys.filter(n => n.failover_priority !== 0), needed = state.notes.some(p => p.kind === 'host_needed');
   const ready = heirs.length ? `${list(heirs.map(n => n.name), 'or')} can take over if ${needed ? 'its server' : 'it'} fails.` :
     standbys.length ? 'no standby is promoted automatically.' : 'no standby is available.';
   return {tone: 'ok', sign: 'ok', since: Math.max(...status.nodes.map(n => seconds(n.since))), head: 'The cluster is healthy.', more: state.notes,
-    text: cost || (p ? `${p.name} is the primary, and ${ready}` : ''), act: needed ? 'The loss of a host can stop writes.' : 'No action is needed.'};
+    text: cost || (p ? `${p.name} is the primary, and ${ready}` : ''), act: needed ? 'The loss of a host can stop writes.' : calm};
 }
 
 // ---- Top bar and summary banner ----

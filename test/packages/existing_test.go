@@ -265,7 +265,7 @@ pg_dump -Fc -f dump app; createdb copy$PGPORT; pg_restore --single-transaction -
 test "$(psql -Atc 'TABLE kept' copy$PGPORT)" = 42`)
 	}
 
-	// The upgrade stops the server's own unit, so the agent starts the new version.
+	// The agent restarts the server with the new version.
 	m.follow("", offerUpdate+"\napt-get update; apt-get install -y --only-upgrade postgresql-15")
 	m.awaitOutput("readlink /proc/$("+postmaster+")/exe && cat /proc/$("+postmaster+")/cgroup", "pgproxy.service")
 	m.wait("a client writes", "", through("app", "app", "CREATE TABLE IF NOT EXISTS upgraded ()"))

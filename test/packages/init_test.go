@@ -76,6 +76,9 @@ func TestThreeCommands(t *testing.T) {
 			t.Errorf("hot_standby_feedback on %s is %q, want on", name, got)
 		}
 	}
+	if out := h1.run(initialize + " --yes"); !strings.Contains(out, "Its members are h1, h2, h3.") || strings.Contains(out, "--token") {
+		t.Errorf("a second init prints\n%s\nwant the members and no token", out)
+	}
 	h1.updateNoRestart()
 	c.losePrimary()
 

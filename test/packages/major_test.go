@@ -40,6 +40,7 @@ func TestMajorFrom13(t *testing.T) {
 			h1.sql("postgres", "SET password_encryption = 'scram-sha-256'; ALTER ROLE app PASSWORD '"+password+"'") // The default of 13 is md5.
 		})
 		h1, h2 := s.hosts["h1"], s.hosts["h2"]
+		h1.moveToOwnUnit()
 		h1.sql("app", "SELECT pg_create_logical_replication_slot('feed', 'pgoutput'); CREATE TABLE big AS SELECT generate_series(1, 10000) n")
 		h1.sql("postgres", "ALTER SYSTEM SET work_mem = '5MB'")
 		h2.sql("postgres", "ALTER SYSTEM SET work_mem = '6MB'")

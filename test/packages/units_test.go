@@ -8,6 +8,15 @@ func (m *machine) restartOnFailure() {
 	m.runWithInput("[Service]\nRestart=on-failure\n", "d=/etc/systemd/system/"+serverUnit+".d; mkdir -p $d && cat >$d/restart.conf && systemctl daemon-reload")
 }
 
+// moveToOwnUnit restarts the primary in its package's unit, where init leaves a server that needs no restart.
+func (m *machine) moveToOwnUnit() {
+	m.t.Helper()
+	m.run("pgproxy failover off && pgproxy server stop && pgproxy server start")
+	m.wait("the primary is up", "", "pgproxy nodes | grep ' up  *primary '")
+	m.run("pgproxy failover on")
+	m.wait("status is clean", "", "pgproxy status")
+}
+
 // refusesNextToPatroni checks that a command refuses to run while an instance of Patroni's unit is enabled.
 func (m *machine) refusesNextToPatroni(line string) {
 	m.t.Helper()
@@ -27,6 +36,8 @@ func (m *machine) updateNoRestart() {
 		}
 	}
 	expect("no")
+	m.run("grep pgproxy.service /proc/$(" + postmaster + ")/cgroup") // init has restarted the server.
+	m.moveToOwnUnit()
 	m.run("rm /etc/systemd/system/" + serverUnit + ".d/zz-pgproxy.conf && systemctl daemon-reload")
 	expect("on-failure")
 	m.wait("status has the note", "", "pgproxy status | grep 'restarts of "+serverUnit+".*init --update'")

@@ -19,6 +19,9 @@ func NoRestartFile(unit string) string { return "/etc/systemd/system/" + unit + 
 // serviceGroup matches the control group of a system service in /proc/PID/cgroup.
 var serviceGroup = regexp.MustCompile(`(?m):/system\.slice/(?:[^/\n]+\.slice/)*([^/\n]+\.service)$`)
 
+// PackageUnit matches the units of PostgreSQL's packages, which pgproxy.service is ordered after.
+var PackageUnit = regexp.MustCompile(`^postgresql(-\d+|@.+)?\.service$`)
+
 // ServerService returns the system service in which the server of a data directory is running, or "". That may be any
 // service, such as cron.service. root is "/" except in tests. It does not ask systemd, because that needs D-Bus or root.
 func ServerService(root, dataDirectory string) string {

@@ -67,7 +67,7 @@ RuntimeDirectoryPreserve=yes
 func (s *Server) layoutDropIn() dropIn {
 	var purposes []string
 	text := "# Written by pgproxy. These settings depend on this host's PostgreSQL server.\n[Unit]\n"
-	own := slices.DeleteFunc(s.units(), packageUnit.MatchString)
+	own := slices.DeleteFunc(s.units(), member.PackageUnit.MatchString)
 	if len(own) > 0 {
 		text, purposes = text+"After="+strings.Join(own, " ")+"\n", append(purposes, "stop before "+strings.Join(own, " and "))
 	}

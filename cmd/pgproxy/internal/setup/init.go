@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -83,14 +84,13 @@ func (c *Init) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	plan.Add(StartService(awaitPrimary))
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err
 	}
 	return c.printNext(ctx, host, cfg)
 }
 
-// resumedPlan returns the empty plan for a host whose configuration file an earlier run has written. It fails if
+// resumedPlan returns the plan for a host whose configuration file an earlier run has written. It fails if
 // the options ask for a change, because that change would be lost without notice.
 func resumedPlan(ctx context.Context, host firstHost, server *Server, wanted *configs.Config, given mapping) (Plan, error) {
 	written, err := readOwnConfig(ConfigFile)
@@ -109,10 +109,10 @@ func resumedPlan(ctx context.Context, host firstHost, server *Server, wanted *co
 			}
 		}
 	}
-	return Plan{Heading: "pgproxy init has already configured this host. It will only:"}, nil
+	return Plan{Heading: "pgproxy init has already configured this host. It will only:", Steps: []Step{StartService(awaitPrimary)}}, nil
 }
 
-// plan inspects a host that has no configuration file, and returns the steps up to writing that file.
+// plan inspects a host that has no configuration file, and returns the steps that set it up.
 func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft) (Plan, error) {
 	if err := checkNotOnDRBD(server.DataDirectory); err != nil {
 		return Plan{}, err
@@ -162,8 +162,36 @@ func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft
 	if d.cfg.Failover.Synchronous == "strict" {
 		write.Details = append(write.Details, "WARNING: with failover.synchronous: strict, all commits wait until a standby has joined")
 	}
-	plan.Add(server.HandOver(a.file), write)
+	plan.Add(server.HandOver(a.file), write, StartService(awaitPrimary))
+	agentLeavesUnit := d.cfg.Failover.Mode == failover.ModeManaged && d.cfg.Agent.StartCommand == ""
+	if needsRestart(found) && agentLeavesUnit && member.PackageUnit.MatchString(server.Unit) {
+		plan.Add(c.restartUnderAgent(server.Unit, host.name))
+	}
 	return plan, nil
+}
+
+// restartUnderAgent returns the step that takes the server out of its package's unit. The first restart cannot do that,
+// because the member needs its settings to reach the server. A failure leaves a working cluster, whose status has the advice.
+func (c *Init) restartUnderAgent(unit, backend string) Step {
+	return Step{
+		Title:   "Let pgproxy restart PostgreSQL once more",
+		Details: []string{"this takes the server out of " + unit + ", where a package update would stop it"},
+		Do: func(ctx context.Context) error {
+			local, err := LocalMember()
+			if err != nil {
+				return err
+			}
+			defer local.Close()
+			err = during(ctx, "pgproxy is restarting "+backend, func() error {
+				_, err := local.Cluster(pcp.MainCluster).Restart(ctx, pcp.RestartOptions{}, func(pcp.Event) error { return nil })
+				return err
+			})
+			if err != nil {
+				c.Printf("Warning: %v. Run pgproxy restart before the next update of PostgreSQL.\n", err)
+			}
+			return ctx.Err()
+		},
+	}
 }
 
 // checkNoMember returns an error if the state directory belongs to a member. An interrupted init leaves only the
@@ -255,15 +283,26 @@ func awaitPrimary(ctx context.Context, local *pcp.Client) error {
 	return nil
 }
 
-// printNext prints the commands for the two hosts that a failover needs.
+// printNext describes the cluster, and prints the commands for the hosts that a failover still needs.
 func (c *Init) printNext(ctx context.Context, host firstHost, cfg *configs.Config) error {
 	local, err := LocalMember()
 	if err != nil {
 		return err
 	}
 	defer local.Close()
+	w, err := local.Watchdog(ctx)
+	if ignoreCutOff(err) != nil {
+		return err
+	}
+	var members []string
+	for _, m := range w.Members {
+		if isMember(m) {
+			members = append(members, m.Name)
+		}
+	}
 	var commands string
-	for _, which := range []string{"second", "third"} {
+	missing := []string{"second", "third"}[min(max(len(members), 1), 3)-1:]
+	for _, which := range missing {
 		if err := Await(ctx, serviceTimeout, func(ctx context.Context) error {
 			token, err := local.JoinToken(ctx, 0)
 			if err == nil {
@@ -279,9 +318,15 @@ func (c *Init) printNext(ctx context.Context, host firstHost, cfg *configs.Confi
 		entry, _, _ = strings.Cut(cfg.VIP[i].Address, "/")
 	}
 	_, port, _ := net.SplitHostPort(cfg.Listen.Address)
-	c.Printf("\nThe cluster is running. Clients connect to %s, port %s.\n"+
-		"To survive the loss of any host, it needs two more. Install PostgreSQL and pgproxy on them, and run:\n\n%s\n"+
-		"Each token admits one host within an hour. \"sudo pgproxy token\" prints another.\n", entry, port, commands)
+	c.Printf("\nThe cluster is running. Clients connect to %s, port %s.\n", entry, port)
+	if len(members) > 1 {
+		c.Printf("Its members are %s. \"pgproxy status\" shows their state.\n", strings.Join(members, ", "))
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	c.Printf("To survive the loss of any host, it needs %s. Install PostgreSQL and pgproxy there, and run:\n\n%s\n"+
+		"Each token admits one host within an hour. \"sudo pgproxy token\" prints another.\n", []string{1: "one more", 2: "two more"}[len(missing)], commands)
 	if cfg.Site != "" {
 		c.Printf("Add --site %s on a host at this site. At another site, add its name with --site, and its virtual IP with --vip.\n", cfg.Site)
 	}

@@ -27,10 +27,15 @@ func whyKeepMaxConnections(found serverState, configured string, hasStandbys boo
 		return "the server's command line sets it"
 	case hasStandbys:
 		return "the server's standbys need the higher value first"
-	case !slices.ContainsFunc(requirements(found), func(r requirement) bool { return r.restart && !r.metBy(found.Settings[r.name]) }):
+	case !needsRestart(found):
 		return "that would need a restart"
 	}
 	return ""
+}
+
+// needsRestart reports whether init has to restart the server.
+func needsRestart(found serverState) bool {
+	return slices.ContainsFunc(requirements(found), func(r requirement) bool { return r.restart && !r.metBy(found.Settings[r.name]) })
 }
 
 // addConnectionShare states pgproxy's share of max_connections in the plan, and adds it to the setting if possible. The

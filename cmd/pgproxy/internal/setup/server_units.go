@@ -15,8 +15,6 @@ import (
 )
 
 var (
-	// packageUnit matches the units of PostgreSQL's packages, which pgproxy.service is ordered after.
-	packageUnit = regexp.MustCompile(`^postgresql(-\d+|@.+)?\.service$`)
 	// serverCommand matches a line of a unit that starts a server, with the directory of the program and its arguments.
 	serverCommand = regexp.MustCompile(`(?m)^ExecStart=(/\S+)/(?:postgres|postmaster|pg_ctl)( .*)?$`)
 	// dataOption matches a path after the option -D.
