@@ -25,7 +25,7 @@ type candidate struct {
 
 	order      int  // index in the list of backends
 	copies     int  // number of protected logical slots of which the standby has a copy
-	mismatches int  // see cluster.Local.Mismatches
+	mismatches int  // see cluster.Reports.Drawbacks
 	rebuilding bool // a rebuild is pending, but the server still has its old data
 	unfit      bool // the server cannot write to its disk, or a majority does not reach it
 	target     bool // an operator has named the server as the target of a switchover
@@ -43,7 +43,7 @@ type candidate struct {
 //     lostStandbyAhead), because PostgreSQL may have made it synchronous before that was recorded.
 //     A standby that has lost flushed WAL does not count (see withoutRestored).
 //  3. The standby with the most WAL wins. Ties go to the target of a switchover, then to a standby that is
-//     reachable and can write, then to the one whose host matches the databases (see also decide_matching.go),
+//     reachable and can write, then to the one without defects whose host matches the databases (see also decide_matching.go),
 //     then to the one with less WAL to replay, then to the one with more copies of logical slots, then to one at
 //     the old primary's site, then to the higher failover_priority, and then to the first in the list of backends.
 //  4. If the winner has failover_priority 0, the best of the other standbys is chosen, and has to fetch any

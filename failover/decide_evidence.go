@@ -48,6 +48,8 @@ type evidence struct {
 	// standby may have received WAL during that time without the leader knowing.
 	sinceStandbyResponse time.Duration
 	primary              bool
+	// awaitsReplacement is true for a lost primary that is marked down, while a standby admits the members.
+	awaitsReplacement bool
 
 	agent           string        // name of the member on the backend's host; empty if there is none
 	agentSilent     time.Duration // time since the agent's last report; 0 if it is reachable or not a voter
@@ -66,6 +68,8 @@ type memberView struct {
 
 	answers  bool          // the last probe got a response
 	refused  bool          // the host refused the connection
+	admitted bool          // the last probe ran its query
+	rejected bool          // the server runs, but the last probe's login was rejected, or the certificate failed verification
 	probeAge time.Duration // time since the last probe
 	failures int           // number of consecutive failed probes
 	err      string
@@ -80,7 +84,7 @@ type memberView struct {
 // that holds. The conditions are the rows of the table in docs/failover.md, S4.
 func (e *evidence) find() finding {
 	for _, row := range []func(*evidence) finding{
-		shutDown, noProcess, refusedByTwo, hostLost, hostOff, postmasterStopped, cutOff, unansweredProbe, unansweredLogin,
+		shutDown, noProcess, refusedByTwo, hostLost, hostOff, postmasterStopped, cutOff, admitsNoMember, unansweredProbe, unansweredLogin,
 	} {
 		if f := row(e); f.verdict != verdictAlive {
 			return f
@@ -217,6 +221,19 @@ func cutOff(e *evidence) finding {
 		return finding{} // a server that has just started may not have been probed yet
 	}
 	return finding{verdictDead, &cause.Cause{Code: cause.CutOff, Members: cut, Errors: e.errors()}}
+}
+
+// admitsNoMember keeps verdictDead for a primary that another row has declared down, and that has returned with rules or
+// roles that reject the members. The rejection alone is no evidence, so it does not apply to a primary that is up.
+func admitsNoMember(e *evidence) finding {
+	rejected := e.members(func(l *memberView) bool { return l.rejected })
+	admitted := e.members(func(l *memberView) bool { return l.admitted })
+	// The agent may be about to put the members' lines back.
+	hadTime := e.local == nil || e.hasRunFor(e.timers.HungAfter())
+	if !e.awaitsReplacement || len(admitted) > 0 || !e.majority(len(rejected)) || !hadTime {
+		return finding{}
+	}
+	return finding{verdictDead, &cause.Cause{Code: cause.AdmitsNoMember, Members: rejected}}
 }
 
 // unansweredProbe judges a server that has stopped responding to all members. It decides whether the server

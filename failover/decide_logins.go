@@ -100,7 +100,7 @@ func (p *pass) admittingStandby(old *cluster.Backend) (string, *cause.Cause) {
 			continue
 		}
 		all = append(all, candidate{
-			name: b.Name, order: i, preference: b.Preference, copies: p.readyCopies(l), mismatches: l.Mismatches(), near: p.state.SameSite(b.Name, old.Name),
+			name: b.Name, order: i, preference: b.Preference, copies: p.readyCopies(l), mismatches: p.drawbacks(b), near: p.state.SameSite(b.Name, old.Name),
 		})
 	}
 	if len(all) == 0 {

@@ -11,6 +11,11 @@ import (
 // matchWait is how long a preferred standby may fetch WAL from the most advanced one, unless siteWait applies.
 const matchWait = 10 * time.Second
 
+// drawbacks returns the value of candidate.mismatches for b.
+func (p *pass) drawbacks(b *cluster.Backend) int {
+	return cluster.Reports(p.in.Reports).Drawbacks(&p.state, b.Name)
+}
+
 // replaysLong reports whether a standby has 512 MB of WAL to replay. Its promotion could then take longer than
 // matchWait, so a matching host gives it no advantage.
 func (c candidate) replaysLong() bool { return c.replayBacklog >= 512<<20/maxLag }

@@ -101,10 +101,10 @@ func finishDetachPhase(p *pass) {
 	}
 	old := p.state.Backend(o.Old)
 	if catchUp != nil && catchUp.Limited {
-		p.wait("failover: %s", describeCatchUp(catchUp))
+		p.wait("failover: %s", p.describeCatchUp(catchUp))
 		return
 	} else if catchUp != nil {
-		p.waitForCandidate(old, late, cause.Quote(fmt.Sprintf("%s; to give up that WAL, run pgproxy detach %s", describeCatchUp(catchUp), catchUp.Source)))
+		p.waitForCandidate(old, late, cause.Quote(fmt.Sprintf("%s; to give up that WAL, run pgproxy detach %s", p.describeCatchUp(catchUp), catchUp.Source)))
 		return
 	}
 	_, tried := p.sinceRestartAllowed()
@@ -177,7 +177,7 @@ func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 			seen, _ := p.readyObservation(b)
 			all = append(all, candidate{
 				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replayBacklog: seen.LagBytes / maxLag, order: i, rebuilding: b.Recovery != nil,
-				unfit: p.unfitAsPrimary(b, l), target: b.Name == o.Target, preference: b.Preference, copies: p.readyCopies(l), mismatches: l.Mismatches(),
+				unfit: p.unfitAsPrimary(b, l), target: b.Name == o.Target, preference: b.Preference, copies: p.readyCopies(l), mismatches: p.drawbacks(b),
 				near: p.state.SameSite(b.Name, o.Old), replay: l.ReplayTime, replays: l.Work.Kind == cluster.WorkReplay,
 			})
 		}

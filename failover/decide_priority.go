@@ -55,8 +55,8 @@ func (p *pass) beginCatchUp(best *candidate, reported []candidate, old string) *
 }
 
 func (p *pass) proposeCatchUp(c *cluster.CatchUp) {
-	p.propose(cluster.Command{Kind: cluster.KindCatchUp, CatchUp: c, Cause: describeCatchUp(c)})
-	p.wait("failover: %s", describeCatchUp(c))
+	p.propose(cluster.Command{Kind: cluster.KindCatchUp, CatchUp: c, Cause: p.describeCatchUp(c)})
+	p.wait("failover: %s", p.describeCatchUp(c))
 }
 
 // awaitedCatchUp returns the catch-up that the failover has to wait for, or nil if there is none. It ends a
@@ -84,7 +84,7 @@ func (p *pass) awaitedCatchUp(o *cluster.Operation) *cluster.CatchUp {
 	return nil
 }
 
-func describeCatchUp(c *cluster.CatchUp) *cause.Cause {
+func (p *pass) describeCatchUp(c *cluster.CatchUp) *cause.Cause {
 	switch {
 	case c.Near:
 		return &cause.Cause{Code: cause.FetchingForSite, Standby: c.Backend, Backend: c.Source}
@@ -92,6 +92,8 @@ func describeCatchUp(c *cluster.CatchUp) *cause.Cause {
 		return &cause.Cause{Code: cause.FetchingForReplay, Standby: c.Backend, Backend: c.Source}
 	case c.Named:
 		return &cause.Cause{Code: cause.FetchingAsTarget, Standby: c.Backend, Backend: c.Source}
+	case c.Limited && p.state.Format >= cluster.Release140 && cluster.Reports(p.in.Reports).Drawbacks(&p.state, c.Source) >= cluster.DefectWeight:
+		return &cause.Cause{Code: cause.FetchingForDefect, Standby: c.Backend, Backend: c.Source}
 	case c.Limited:
 		return &cause.Cause{Code: cause.FetchingForMatch, Standby: c.Backend, Backend: c.Source}
 	}

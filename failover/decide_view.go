@@ -120,6 +120,8 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 		voters: len(p.in.Voters), timers: p.in.timers(), retries: p.in.Retries,
 		sinceWALMessage: p.sinceLastWALMessage(b), sinceStandbyResponse: p.sinceStandbysResponded(b), primary: b.Name == p.in.State.Primary, agent: b.Agent, local: p.agentReport(b),
 	}
+	lostPrimary := b.Name == p.in.State.LastPrimary() && b.Status == cluster.StatusDown
+	e.awaitsReplacement = lostPrimary && p.state.Format >= cluster.Release140 && p.someStandbyAdmits(b)
 	if p.voter(b.Agent) && !p.in.present(b.Agent) {
 		e.agentSilent = p.absence(b.Agent)
 	}
@@ -146,17 +148,30 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	}
 	for _, s := range probes {
 		if s.voter {
-			e.views = append(e.views, s.view(p.in.Now, p.in.Timeout))
+			v := s.view(p.in.Now, p.in.Timeout)
+			distrusted := slices.ContainsFunc(p.in.Reports[s.member].Certificates, func(f cluster.CertificateFault) bool { return f.Rejected && f.Backend == b.Name })
+			v.rejected = s.Alive && !s.Ready && !s.StartsOrStops && (s.LoginRefused != "" || distrusted)
+			e.views = append(e.views, v)
 		}
 	}
 	return e
+}
+
+// someStandbyAdmits reports whether a server other than the primary runs the members' probes, and rejects no member. If
+// none does, a role or a password is at fault, which a failover does not repair.
+func (p *pass) someStandbyAdmits(primary *cluster.Backend) bool {
+	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
+		probes := p.memberProbes(b)
+		ready := slices.ContainsFunc(probes, func(s *memberProbe) bool { return s.Ready })
+		return b.Name != primary.Name && ready && !slices.ContainsFunc(probes, func(s *memberProbe) bool { return s.LoginRefused != "" })
+	})
 }
 
 // view converts a member's probe to a memberView whose ages are relative to now.
 func (s *memberProbe) view(now time.Time, timeout time.Duration) memberView {
 	l := memberView{
 		member: s.member, answers: s.Alive, refused: s.Refused, probeAge: now.Sub(s.at), failures: s.Failures, err: s.Error,
-		sinceResponse: forever,
+		sinceResponse: forever, admitted: s.Ready,
 	}
 	e := s.Evidence
 	if e == nil {

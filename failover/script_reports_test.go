@@ -239,6 +239,8 @@ func parseProbe(t *testing.T, d *datadriven.TestData, w []string) cluster.ProbeR
 			v.Timeline, v.Streaming, v.NoPositions = 0, false, "not supported"
 		case "starting":
 			v.Alive = true
+		case "rejects":
+			v.Alive, v.LoginRefused = true, "no pg_hba.conf entry (SQLSTATE 28000)"
 		case "dead":
 			v.Failures, v.Error, v.Took = atoi(t, value), "timeout", time.Second
 		case "refused":
@@ -305,6 +307,12 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Clean = true
 		case "mismatches":
 			l.Unmet = make([]cluster.HostNeed, atoi(t, value))
+		case "defect": // the server could not become the primary, or with a value, could not follow that backend
+			d := cluster.Defect{Blocks: cluster.CanLead}
+			if value != "" {
+				d = cluster.Defect{Blocks: cluster.CanFollow, Peer: value}
+			}
+			l.Readiness = &cluster.Readiness{Defects: []cluster.Defect{d}}
 		case "login":
 			l.NewLogin = value
 		case "task":

@@ -33,6 +33,8 @@ type Status struct {
 	// Sites says what the loss of each site would cost. It is absent without sites, a primary or a majority, and if
 	// another tool performs the failovers.
 	Sites []Site `json:"sites,omitempty"`
+	// FailoverCheck is absent for a cluster without servers, and before release 1.4.0.
+	FailoverCheck *FailoverCheck `json:"failover_check,omitempty"`
 }
 
 // Problem is a lasting condition of the cluster. It needs an operator's attention unless Note is true.
@@ -65,7 +67,7 @@ func (d *Deps) status(ctx context.Context, clock func() time.Time) Status {
 	s, membership := source.snapshot(ctx, clock)
 	cut := d.cutOff()
 	s.CutOff = cut != nil
-	findings, sites := diagnosis.Find(s), shownSites(s)
+	findings, sites, outlook := diagnosis.Find(s), shownSites(s), failoverCheck(s)
 	slots := shownSlots(s.State, s.Reports.SlotCopies(s.State, s.Reports.PrimarySlots(s.State)))
 	if isPublic {
 		for i := range slots {
@@ -81,7 +83,7 @@ func (d *Deps) status(ctx context.Context, clock func() time.Time) Status {
 	}
 	status := Status{
 		Summary: oneLine(Brief(diagnosis.Summary(s, findings))), Problems: []Problem{}, Tasks: make(map[string]string), Replay: s.ReplaySeconds(),
-		Nodes: shownNodes(s.State, s.Observations, cut), History: history(s.State), Slots: slots, CutOff: cut, Sites: sites,
+		Nodes: shownNodes(s.State, s.Observations, cut), History: history(s.State), Slots: slots, CutOff: cut, Sites: sites, FailoverCheck: outlook,
 	}
 	for _, f := range findings {
 		status.Problems = append(status.Problems, Problem{Kind: f.Kind, Node: f.Backend, Member: f.Member, Since: f.Since, Text: Brief(f.Text), Note: f.Note})
@@ -115,7 +117,7 @@ func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.
 		NoBackends: d.HasNoBackends(), OnlyReads: d.ServesOnlyReads(), Synchronous: d.Synchronous != nil && d.Synchronous(),
 		PauseLimit: d.pauseLimit(), Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices, Broken: w.Broken, Healthy: w.Healthy,
 	}
-	s.Managed = s.State.FailsOver(d.Managed)
+	s.Managed, s.Patroni = s.State.FailsOver(d.Managed), d.Patroni
 	if d.RefusedClients != nil {
 		s.RefusedClients, s.RefusedSince = d.RefusedClients()
 	}

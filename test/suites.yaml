@@ -36,7 +36,7 @@ names:
     internal/hostnames internal/suspend
   agent: >-
     failover/agent/... internal/atomicfile internal/claim internal/keepalive internal/libpq internal/pgconf
-    internal/pgdata internal/pgproc internal/pgwal internal/run internal/volumes
+    internal/pgdata internal/pgproc internal/pgwal internal/readiness internal/run internal/volumes
   disk: failover/drbd internal/diskowner
   setup: cmd/pgproxy/internal/setup internal/hbablock internal/invite
   operator: >-
@@ -105,7 +105,7 @@ suites:
       - test: >-
           watchdog proxy/session proxy/pool proxy/internal/... configs/... failover failover/internal/plan watchdog/lease
           internal/archtest internal/cluster/... internal/hook internal/identity internal/invite internal/outcome
-          internal/patroni internal/pgwire internal/public internal/takeover internal/timing test/suites
+          internal/patroni internal/pgwire internal/public internal/readiness internal/takeover internal/timing test/suites
         with: [short]
 
   - name: ci-computing

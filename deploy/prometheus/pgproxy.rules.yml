@@ -290,6 +290,13 @@ groups:
         annotations:
           summary: "PostgreSQL on {{ $labels.backend }} needs a restart after an update"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#server_outdated
+      - alert: PgproxyNotReady
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="not_ready"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.backend }} is not ready for a failover or a restart"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#not_ready
       - alert: PgproxyNotStreaming
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="not_streaming"}) == 1
         for: 1m

@@ -76,6 +76,7 @@ type Agent struct {
 	extensions extensionChecker
 	upgrade    upgradeKeeper
 	restorer   restorer
+	readiness  readinessWatch
 
 	checkpoints checkpointSeries
 	// checkpointRequests carries the requests of Checkpoints to the main loop, which replies with the series.
@@ -201,7 +202,7 @@ func assemble(cfg Config, deps Deps, dir string) *Agent {
 	a.disk.path, a.disk.segment = a.server.DataDir, func() uint64 { return a.server.Layout().Segment }
 	a.addKeepers()
 	a.work, a.checkpointRequests = newWorkWatch(a.server), make(chan chan *checkpointRun)
-	a.slots.a, a.problems.a, a.extensions.a, a.upgrade.a, a.restorer.a = a, a, a, a, a
+	a.slots.a, a.problems.a, a.extensions.a, a.upgrade.a, a.restorer.a, a.readiness.a = a, a, a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
 	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path(pgupgrade.ArchivingRecord), archive.Off.Names()...)
 	a.restoreCommand = a.server.AutoConf.NewOverride(a.files.path("restore_command.json"), noRestoreCommand.Names()...)
@@ -237,6 +238,7 @@ func (a *Agent) Local() *cluster.Local {
 	l.Comparison.Pending = l.Comparison.Pending && l.Server != cluster.ServerHung
 	a.work.report(&l)
 	a.problems.report(&l)
+	a.readiness.report(&l)
 	a.synchronous.Report(&l)
 	if l.Server == cluster.ServerPrimary {
 		l.WALGivenUp, l.VacuumHeld = a.slots.givenUp(), *cmp.Or(a.slots.vacuumHeld.Load(), new([]cluster.VacuumHold))
@@ -304,6 +306,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.background.Go(func() { a.update.Run(ctx) })
 	if a.deps.Managed {
 		a.background.Go(func() { a.stream.Run(ctx) })
+		a.background.Go(func() { a.readiness.run(ctx) })
 		a.background.Go(func() { a.orphans.Run(ctx, a.server.Conn, a.log) })
 		a.timelines.Load()
 		a.background.Go(func() { a.timelines.Run(ctx) })
@@ -321,9 +324,6 @@ func (a *Agent) initialize() error {
 	if err := a.upgrade.load(); err != nil {
 		return err
 	}
-	// Delay the first check of prerequisites, so that a newly adopted standby gets its replication slot
-	// first.
-	a.problems.prerequisitesCheckedAt = time.Now().Add(-prerequisitesInterval / 2)
 	if err := a.server.LoadLayout(); err != nil {
 		return err
 	}
@@ -409,10 +409,6 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 		err = errors.Join(err, a.reenableRestore(ctx, &s))
 	}
 	err = errors.Join(err, a.saveLayout(s), local.ForgetOwnOptions(a.server.DataDir()))
-	outdated := a.problems.restarted.Swap(false) && len(a.problems.missingPrerequisites) > 0
-	if state.Primary != "" && (outdated || time.Since(a.problems.prerequisitesCheckedAt) >= prerequisitesInterval) {
-		a.problems.logMissingPrerequisites(ctx)
-	}
 	err = errors.Join(err, a.problems.find(ctx, &s))
 	if a.deps.Managed && s.Streaming && source != nil && s.Follows == source.Name {
 		err = errors.Join(err, a.logical.DropStale(ctx, source))

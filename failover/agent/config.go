@@ -145,6 +145,11 @@ func (b Bounds) timers() timing.Timers {
 	return timing.New(timing.Settings{Lease: b.Lease, FenceAfter: b.FenceAfter})
 }
 
+// MonitorRole holds the keys of the section monitor that the agent's advice names.
+type MonitorRole struct {
+	User, Database, PasswordFile string
+}
+
 // Deps holds the agent's dependencies on the rest of pgproxy.
 type Deps struct {
 	Backend string // backend name of the local server
@@ -201,6 +206,9 @@ type Deps struct {
 	Shared   func() *cluster.Shared
 	Reversed func(settings []string)
 	Login    func(ctx context.Context) error
+
+	// Monitor describes the role with which Login logs in. It may be nil.
+	Monitor func() MonitorRole
 
 	// Disk reports whether the server may use its DRBD disk. It is nil if the server has a local disk.
 	Disk func() (usable bool)

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -20,6 +22,11 @@ const connectTimeout = 5 * time.Second
 // connectTo opens a connection to another server as the replication role. If replication is set, it is a
 // physical replication connection.
 func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication bool) (query.Session, error) {
+	return a.connectWith(ctx, b, replication, func(*pgconn.Config) {})
+}
+
+// connectWith is like connectTo, but lets adjust change the configuration first.
+func (a *Agent) connectWith(ctx context.Context, b *cluster.Backend, replication bool, adjust func(*pgconn.Config)) (query.Session, error) {
 	cfg, err := libpq.ParseConfig(a.conninfo(b))
 	if err != nil {
 		return query.Session{}, fmt.Errorf("connect to %s: %w", b.Name, err)
@@ -35,6 +42,7 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	} else {
 		local.SetSessionParams(cfg)
 	}
+	adjust(cfg)
 	watchCertificate(&a.certificates, b.Name, cfg.TLSConfig)
 	conn, err := a.server.LogIn(ctx, b.Name, cfg)
 	if err != nil {

@@ -65,6 +65,7 @@
 //	upgradeKeeper   the work after an upgrade  ticks                       ctx ends
 //	rehearsal       a copy of the schema       Rehearse, one at a time     it is done, or ctx ends
 //	extensions      the databases' extensions  ticks                       ctx ends
+//	readiness       the confirmed defects      ticks                       ctx ends
 //	checkpoint      nothing                    a promotion, a full disk    it is done, or ctx ends
 //	disk probe      the probe file             inspection, one at a time   the write returns, possibly after Run
 //	inspectFiles    nothing                    inspection                  its reads return, possibly after Run

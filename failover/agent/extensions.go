@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // Each database has its own list of extensions, and reading it costs a login. These constants limit the logins.
@@ -187,7 +188,7 @@ func findExtensionFiles(ctx context.Context, conn query.Conn, libraries map[stri
 			e.Files = append(e.Files, name+".control")
 		}
 		for _, library := range slices.Compact(slices.Sorted(slices.Values(libraries[name]))) {
-			file, missing := local.FindLibrary(row[1], library)
+			file, missing := pgconf.FindLibrary(row[1], library)
 			if e.Missing = e.Missing || missing; file != "" {
 				e.Files = append(e.Files, file)
 			}

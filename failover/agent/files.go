@@ -53,8 +53,12 @@ func (f files) prepare(user, password string) error {
 	if password == "" {
 		return disk.Remove(f.passfile())
 	}
+	return disk.Write(f.passfile(), []byte(passfileLine(user, password)))
+}
+
+func passfileLine(user, password string) string {
 	escape := strings.NewReplacer(`\`, `\\`, `:`, `\:`)
-	return disk.Write(f.passfile(), fmt.Appendf(nil, "*:*:*:%s:%s\n", escape.Replace(user), escape.Replace(password)))
+	return fmt.Sprintf("*:*:*:%s:%s\n", escape.Replace(user), escape.Replace(password))
 }
 
 // read returns what the agent has recorded on disk about rewinds, rebuilds and fencing. Next needs that to

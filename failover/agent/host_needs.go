@@ -11,6 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // maxUnmet limits the length of cluster.Local.Unmet, because a report is sent four times a second.
@@ -72,10 +73,8 @@ func readNeeds(ctx context.Context, conn query.Conn, database string) (all []clu
 	for _, row := range files {
 		dir, name := row[0], row[1]
 		missing := !disk.Exists(filepath.Join(dir, name))
-		if library := row[2] == "t"; library && filepath.IsAbs(name) {
-			_, missing = local.FindLibrary(filepath.Dir(name), filepath.Base(name))
-		} else if library {
-			_, missing = local.FindLibrary(dir, name)
+		if library := row[2] == "t"; library {
+			_, missing = pgconf.FindLibrary(dir, name)
 		}
 		if missing {
 			all = append(all, cluster.HostNeed{Database: database, File: name, Missing: true})

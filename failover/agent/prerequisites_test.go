@@ -59,12 +59,12 @@ func TestUnreachableServers(t *testing.T) {
 	cfg := Default()
 	cfg.Connect, cfg.Timeout, cfg.Replication.Options = "host="+t.TempDir(), time.Minute, "sslmode=require"
 	got, err := Missing(t.Context(), cfg, "h1", "", Servers{Backends: backends}, Bounds{})
-	if err == nil || len(got) != 2 || !strings.HasPrefix(got[0], "h1 cannot connect to h2 (") || !strings.HasSuffix(got[0], "server refused TLS connection") ||
-		!strings.HasPrefix(got[1], "h1 cannot connect to h3 (") || !strings.HasSuffix(got[1], "connection refused") {
+	if err == nil || len(got) != 2 || !strings.HasPrefix(got[0], "h1 cannot connect to h2 (") || !strings.Contains(got[0], "server refused TLS connection") ||
+		!strings.HasPrefix(got[1], "h1 cannot connect to h3 (") || !strings.Contains(got[1], "connection refused") {
 		t.Errorf("before the start: %q, %v", got, err)
 	}
 	a := assemble(cfg, Deps{Backend: "h1", Observations: func() map[string]cluster.Observation { return nil }}, "")
-	if probed, _ := a.checkPrerequisites(t.Context(), backends, a.deps.Observations); !slices.Equal(probed, got[:1]) {
+	if probed := a.describeDefects(a.newCheck(backends, a.deps.Observations).run(t.Context())); !slices.Equal(probed, got[:1]) {
 		t.Errorf("with probes: %q", probed)
 	}
 }

@@ -61,21 +61,15 @@ type problemFinder struct {
 	settings atomic.Pointer[comparedSettings]
 	// rules holds the server's rules. It is nil until extensionChecker.run has first read them.
 	rules atomic.Pointer[comparedRules]
-	// restarted is true if the server has been restarted since the last housekeeping run.
-	restarted atomic.Bool
 	// readOnly and remoteApply cache the values that the agent reports to the leader as
 	// cluster.Local.ReadOnly and RemoteApply. The periodic housekeeping run updates them.
 	readOnly, remoteApply atomic.Bool
 
 	// Only the housekeeping goroutine uses the fields below.
-	// missingPrerequisites lists the requirements for failover that the server did not meet at the last
-	// check.
-	missingPrerequisites   []string
-	prerequisitesCheckedAt time.Time
-	commitLevel            commitLevel
-	overrides              overrides
-	lastSettingProblems    []cluster.Problem // last successful result of settingProblems
-	replayProgress         replayProgress    // how far a standby has replayed
+	commitLevel         commitLevel
+	overrides           overrides
+	lastSettingProblems []cluster.Problem // last successful result of settingProblems
+	replayProgress      replayProgress    // how far a standby has replayed
 	// reportedArchiveDelay is the archiving delay that was last reported for a primary, or 0 if none is
 	// reported.
 	reportedArchiveDelay time.Duration
@@ -111,7 +105,6 @@ func (f *problemFinder) forget() {
 	f.found.Store(nil)
 	f.settings.Store(nil)
 	f.newLogin.Store(nil)
-	f.restarted.Store(true)
 }
 
 // find detects the problems of the running server that no step of the agent resolves, and stores them
@@ -190,8 +183,8 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	for _, p := range f.lastSettingProblems {
 		add(p.Kind, p.Detail)
 	}
-	if len(f.missingPrerequisites) > 0 {
-		add(cluster.ProblemUnprepared, strings.Join(f.missingPrerequisites, "; "))
+	if note := f.a.readiness.note(); note != "" {
+		add(cluster.ProblemUnprepared, note)
 	}
 	f.found.Store(&all)
 	return errors.Join(compareErr, err)

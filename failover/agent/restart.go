@@ -1,9 +1,7 @@
 package agent
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -76,7 +74,7 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 		return check, err
 	}
 	defer query.Close(conn)
-	if err := a.checkStartFiles(ctx, conn, options); err != nil {
+	if err := a.checkStartFiles(ctx, conn); err != nil {
 		return check, err
 	}
 	if check.Limits, err = a.restartLimits(ctx, conn, options); err != nil {
@@ -94,26 +92,6 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 	}
 	check.Started, check.Overrides, check.Rejected = row[0], a.cfg.StartCommand == "", a.shared.Report().Rejected
 	return check, nil
-}
-
-// checkStartFiles returns an error if the programs, the settings or the HBA file are invalid, or a volume, a TLS file
-// or a library to preload is missing.
-func (a *Agent) checkStartFiles(ctx context.Context, conn query.Conn, options []string) error {
-	if err := cmp.Or(a.checkPrograms(ctx), a.server.CheckVolumes(), a.checkTLSFiles()); err != nil {
-		return err
-	}
-	libraries, err := a.server.ConfiguredValue(ctx, options, "shared_preload_libraries")
-	if err != nil {
-		return err
-	}
-	row, err := query.Row(ctx, conn, invalidLineQuery+", "+local.LibraryDirectory)
-	if err != nil {
-		return err
-	}
-	if row[0] != "" {
-		return errors.New("the server's HBA file has an error in " + row[0] + "; see pg_hba_file_rules")
-	}
-	return local.CheckLibraries("shared_preload_libraries", libraries, row[1])
 }
 
 // restartLimits returns the values of datadir.StandbyLimits now and after a restart.

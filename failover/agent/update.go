@@ -5,39 +5,13 @@ import (
 	"crypto/tls"
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
-
-// programVersion finds the major version in the output of --version.
-var programVersion = regexp.MustCompile(`\) (\d+)`)
-
-// checkPrograms returns an error if the installed programs do not run, or belong to another major version than the data.
-func (a *Agent) checkPrograms(ctx context.Context) error {
-	content, err := os.ReadFile(filepath.Join(a.server.DataDir(), "PG_VERSION"))
-	if err != nil {
-		return err
-	}
-	want := strings.TrimSpace(string(content))
-	for _, program := range []string{"postgres", "pg_ctl", "pg_controldata"} {
-		out, err := a.server.Command(ctx, program, "--version").Output()
-		if err != nil {
-			return fmt.Errorf("run %s: %w", program, local.CommandError(err))
-		}
-		if m := programVersion.FindSubmatch(out); m == nil || string(m[1]) != want {
-			return fmt.Errorf("%s reports the version %q, but the data needs version %s", program, strings.TrimSpace(string(out)), want)
-		}
-	}
-	return nil
-}
 
 // checkTLSFiles returns an error if a certificate or key is missing or unusable. A running server does not need it, but its next start does.
 func (a *Agent) checkTLSFiles() error {
@@ -80,11 +54,7 @@ func checkServerKey(certificate, key string) error {
 // checkUpdate returns an error if the server would not start with its new program. It opens no session, because the old
 // program may be unable to load session_preload_libraries.
 func (a *Agent) checkUpdate(ctx context.Context) error {
-	host, err := a.server.Startup()
-	if err != nil {
-		return err
-	}
-	if err := a.checkStartFiles(ctx, a.server.Conn, slices.Concat(a.server.ConfigOption(), host.Options)); err != nil {
+	if err := a.checkStartFiles(ctx, a.server.Conn); err != nil {
 		return err
 	}
 	return a.server.CheckRestart(ctx)

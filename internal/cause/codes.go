@@ -153,3 +153,9 @@ const (
 	FetchingForReplay Code = "fetching_for_replay"
 	FetchingAsTarget  Code = "fetching_as_target"
 )
+
+// These codes require format level 12.
+const (
+	AdmitsNoMember    Code = "admits_no_member"
+	FetchingForDefect Code = "fetching_for_defect"
+)

@@ -17,6 +17,8 @@ var Wording = map[Code]string{
 	FetchingForSite:     "{standby} is fetching WAL from {backend}, because it is at the site of the old primary",
 	FetchingForMatch:    "{standby} is fetching WAL from {backend}, because its host matches the databases better",
 	FetchingForReplay:   "{standby} is fetching WAL from {backend}, because it can accept writes sooner",
+	FetchingForDefect:   "{standby} is fetching WAL from {backend}, which is not ready to become the primary",
+	AdmitsNoMember:      "admits no member: it was down, and now rejects the logins of {members}",
 	FetchingAsTarget:    "{standby} is fetching WAL from {backend}, because an operator has named it",
 	CrashRecovery:       "recovering: its crash recovery has taken {duration}, and a standby has every acknowledged commit",
 

@@ -25,6 +25,8 @@ var frozenLevels = []int{Release110, Release120, Release130}
 // you have made sure that no member writes the field or value while State.Format is a released level:
 // Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
 var unreleased = []string{
+	"cause.Code = admits_no_member",
+	"cause.Code = fetching_for_defect",
 	"cluster.EventKind = node_crashed",
 	"cluster.Kind = crashed",
 }

@@ -460,6 +460,12 @@ type Local struct {
 	// leaves it stopped, so that the other host takes over.
 	CrashedAgain bool `json:"crashed_again,omitempty"`
 
+	// Readiness is nil until the agent has checked its server, while the server is not running, and for an agent of
+	// a release before 1.4.0.
+	Readiness *Readiness `json:"readiness,omitempty"`
+	// StaysStopped is true if the agent does not start the server, because an operator has shut it down.
+	StaysStopped bool `json:"stays_stopped,omitempty"`
+
 	// Problems lists lasting conditions that the agent reports for the operator but does not fix.
 	Problems []LocalProblem `json:"problems,omitempty"`
 	Disk     *LocalDisk     `json:"disk,omitempty"` // state of the DRBD disk; nil if the server has none

@@ -26,6 +26,7 @@ type Snapshot struct {
 
 	NoBackends  bool // the cluster only manages the members and the virtual IPs
 	Managed     bool // pgproxy performs the failovers
+	Patroni     bool // Patroni performs them
 	OnlyReads   bool // the cluster is a standby cluster, and a standby is up
 	Synchronous bool // the member's configuration enables failover.synchronous
 
@@ -73,7 +74,7 @@ var rules = []func(*Snapshot) []Finding{
 	recorded, commitsWouldWait, reportsMissing, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, foreignTimeline, recoverySignal, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall, siteSpelling, addressFar,
-	primary, crashRecovery, stalledWork, slowReplay, laggingStandbys, servers, outdatedServers, members, frequentSilences, refusedClients,
+	primary, crashRecovery, stalledWork, slowReplay, laggingStandbys, servers, notReady, outdatedServers, members, frequentSilences, refusedClients,
 }
 
 // Find returns the current problems and notes.

@@ -327,6 +327,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "5m", Summary: "PostgreSQL on $backend needs a restart after an update"},
 	},
 	{
+		Name:    "not_ready",
+		Text:    "the server is not ready to %s",
+		Meaning: "The [check of each minute](failover.md#will-the-next-failover-work) has twice found a defect that would make the next failover, switchover, rejoin or restart fail.",
+		Remedy:  "Follow the advice in `pgproxy status`. The problem ends within about ten seconds.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend is not ready for a failover or a restart"},
+	},
+	{
 		Name: "not_streaming", Public: public.Name,
 		Meaning: "A standby has received no WAL for two minutes. With `failover.synchronous`, it is also reported if it has confirmed none for 13 s.",
 		Remedy:  "Read that standby's server log.",
@@ -477,7 +484,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "unprepared", Severity: Note,
-		Meaning: "A server is missing a prerequisite for a failover, such as a line in `pg_hba.conf` or a free replication slot.",
+		Meaning: "A server lacks something that makes a failover or a rejoin slower, such as `wal_log_hints`, or that only an operator's command would need. A member of 1.3.0 or earlier reports all its findings here.",
 		Remedy:  "Add what the message names.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "$backend is missing a prerequisite for failover"},
 	},

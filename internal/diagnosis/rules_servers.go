@@ -85,12 +85,26 @@ func (s *Snapshot) serverProblem(b *cluster.Backend) (f Finding, ok bool) {
 	case b.Status == cluster.StatusQuarantined:
 		const text = "the server is quarantined and an operator must inspect it; see pgproxy events"
 		f.Kind, f.Text, f.Public = "node_quarantined", text, text
+	case b.Status == cluster.StatusDown && o.Alive && !o.Ready && !o.StartsOrStops:
+		// The event that explains the status is outdated.
+		f.Kind, f.Text, f.Public = "node_down", join(admitsNoMember, failure), join(admitsNoMember, shownFailure)
+		if p := s.State.Problem(b.Name); p != nil && p.Kind == cluster.ProblemNotReplaced {
+			e := Explain(s.State, b, o)
+			f.Text, f.Public = f.Text+"; "+e.Reason, f.Public+"; "+e.publicReason()
+		}
 	case b.Status == cluster.StatusDown:
 		const text = "the server is down"
 		e := Explain(s.State, b, o)
 		f.Kind, f.Text, f.Public = "node_down", e.Reason, e.publicReason()
 		if !o.Ready || e.Reason == "" {
 			f.Text, f.Public = join(text, cmp.Or(f.Text, failure)), join(text, cmp.Or(f.Public, shownFailure))
+		}
+		if l := s.agent(b); l != nil && l.StaysStopped {
+			if e.Problem == nil { // The event describes a moment of the shutdown.
+				f.Text, f.Public = text, text
+			}
+			advice := "; it was shut down outside pgproxy, and stays stopped: on " + b.Agent + ", run `sudo pgproxy server start`"
+			f.Text, f.Public = f.Text+advice, f.Public+advice
 		}
 	}
 	return f, f.Kind != ""

@@ -74,6 +74,9 @@ var reasonKinds = map[cluster.Status][]cluster.EventKind{
 	cluster.StatusRecovering:  {cluster.EventRecoveryBegins, cluster.EventRecoveryFailed},
 }
 
+// admitsNoMember describes a server that is marked down, and refuses logins for another reason than a start or a stop.
+const admitsNoMember = "the server is running, but admits no member"
+
 // Explain explains the status of b, whose latest probe is o. The result is empty if b is healthy or the event that
 // explains its status is no longer stored.
 func Explain(s *cluster.State, b *cluster.Backend, o cluster.Observation) Explanation {
@@ -84,6 +87,8 @@ func Explain(s *cluster.State, b *cluster.Backend, o cluster.Observation) Explan
 	case p != nil && (b.Status == cluster.StatusUp || b.Name == s.LastPrimary()):
 		// For a lost primary, the problem explains why there is no failover.
 		return Explanation{Text: p.Text(), Reason: p.Text(), Problem: p}
+	case b.Status == cluster.StatusDown && o.Alive && !o.Ready && !o.StartsOrStops:
+		return Explanation{Text: admitsNoMember, Reason: admitsNoMember}
 	case b.Status == cluster.StatusDown && o.Ready && o.Role == cluster.RoleStandby && s.Primary != "" && !b.Rebuild:
 		// The standby responds but is still marked down, so it cannot be streaming. Otherwise its status
 		// would be up.

@@ -118,7 +118,8 @@ func (s *Snapshot) actionAfterLoss(site string, standbys []cluster.Backend) stri
 	if site == state.PrimarySite() {
 		primaries = nil
 		for _, b := range standbys {
-			if b.Preference.Promotable() && slices.ContainsFunc(s.Members, func(m Member) bool { return m.Name == b.Agent && !m.Lost }) {
+			ready := !s.Reports.Lacks(state, b.Name, cluster.CanLead, "")
+			if b.Preference.Promotable() && ready && slices.ContainsFunc(s.Members, func(m Member) bool { return m.Name == b.Agent && !m.Lost }) {
 				primaries = append(primaries, b.Name)
 			}
 		}

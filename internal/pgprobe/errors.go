@@ -4,8 +4,10 @@ import (
 	"errors"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/pgproxy/pgproxy/internal/cleantext"
+	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
 // CleanFatalErrors configures cfg to remove control characters from the errors with which a server refuses a
@@ -16,6 +18,14 @@ func CleanFatalErrors(cfg *pgconn.Config) {
 		cleanError(e)
 		return next == nil || next(conn, e)
 	}
+}
+
+// NameForkFailure returns pgwire.ErrCannotFork if err is how pgconn reports that response. Otherwise it returns err.
+func NameForkFailure(err error) error {
+	if e, ok := errors.AsType[*pgproto3.ExceededMaxBodyLenErr](err); ok && e.ActualBodyLen == pgwire.ForkFailureLength-4 {
+		return pgwire.ErrCannotFork
+	}
+	return err
 }
 
 // cleanError removes control characters from the server's error in err, if there is one.

@@ -35,7 +35,7 @@ func Login(ctx context.Context, cfg *pgconn.Config, accept time.Duration) (conn 
 	}
 	conn, err = pgconn.ConnectConfig(context.WithValue(ctx, loginKey{}, true), cfg)
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, NameForkFailure(err)
 	}
 	return conn, raw, nil
 }

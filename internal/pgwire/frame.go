@@ -2,6 +2,7 @@ package pgwire
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 )
 
@@ -73,8 +74,26 @@ type LengthError struct {
 
 // Error returns the message type and the invalid length.
 func (e *LengthError) Error() string {
+	if e.Is(ErrCannotFork) {
+		return ErrCannotFork.Error()
+	}
 	return fmt.Sprintf("read message %q: invalid length %d", e.Type, e.Length)
 }
+
+// Is reports whether target is ErrCannotFork, and the header is the start of that response.
+func (e *LengthError) Is(target error) bool {
+	return target == ErrCannotFork && e.Type == ErrorResponse && e.Length == ForkFailureLength
+}
+
+// ForkFailure begins the response of a postmaster that cannot start a process for a connection. It has the format of
+// protocol version 2, so a reader of version 3 takes its first letters for the length ForkFailureLength.
+const (
+	ForkFailure       = "Ecould not fork"
+	ForkFailureLength = 'c'<<24 | 'o'<<16 | 'u'<<8 | 'l'
+)
+
+// ErrCannotFork stands for the response ForkFailure, whose own text is not authenticated.
+var ErrCannotFork = errors.New("the server could not fork a process for the connection")
 
 // Header parses the header of the message that starts at b[0]. n is the size of the whole message, including
 // its type byte. ok is false if b has fewer than 5 bytes. If the length is below 4 or the body exceeds

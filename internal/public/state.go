@@ -207,7 +207,7 @@ func Observations(observed map[string]cluster.Observation) map[string]cluster.Ob
 // Observation returns the public part of one health check.
 func Observation(o cluster.Observation) cluster.Observation {
 	p := cluster.Observation{
-		Backend: o.Backend, Address: o.Address, At: o.At, Alive: o.Alive, Ready: o.Ready, Role: o.Role, Timeline: o.Timeline,
+		Backend: o.Backend, Address: o.Address, At: o.At, Alive: o.Alive, Ready: o.Ready, StartsOrStops: o.StartsOrStops, Role: o.Role, Timeline: o.Timeline,
 		LagBytes: o.LagBytes, LagSeconds: o.LagSeconds, ReplicaState: o.ReplicaState, SyncState: o.SyncState,
 	}
 	switch {

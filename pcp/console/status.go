@@ -35,6 +35,8 @@ type clusterStatus struct {
 	// CutOff is set if the responding member has lost its majority, so the other fields may be stale.
 	CutOff *pcp.CutOff `json:"cut_off"`
 	Sites  []pcp.Site  `json:"sites,omitempty"`
+	// FailoverCheck says whether a failover would work now.
+	FailoverCheck *pcp.FailoverCheck `json:"failover_check,omitempty"`
 
 	cluster string // value of --cluster for the commands that status suggests, or empty
 }
@@ -81,7 +83,8 @@ markers:
   HAS NO MAJORITY  the member is cut off from the others, so its data may be stale
   CANNOT SERVE     a local error keeps the member from working
 
-While clients cannot write, the line "What to do" gives the next step.
+While clients cannot write, the line "What to do" gives the next step. The line below the table says
+whether a failover would work now, to which server, and whether it could lose commits.
 
 If the configuration has a clusters section, the output has the first line of each cluster after
 its name, and the exit status is the highest of all clusters. Use --cluster to see the details.
@@ -184,7 +187,7 @@ func readStatus(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (clus
 // NewStatus arranges a member's diagnosis as the status command shows it.
 func NewStatus(status pcp.Status) Status {
 	s := clusterStatus{
-		Watchdog: status.Watchdog, Nodes: status.Nodes, Tasks: status.Tasks, CutOff: status.CutOff, Sites: status.Sites,
+		Watchdog: status.Watchdog, Nodes: status.Nodes, Tasks: status.Tasks, CutOff: status.CutOff, Sites: status.Sites, FailoverCheck: status.FailoverCheck,
 		Trouble: []statusProblem{}, Notes: []statusProblem{},
 	}
 	for i := range s.Nodes {
@@ -424,16 +427,21 @@ func statusText(s clusterStatus, v view) string {
 	if advice := s.Advice(); advice != "" {
 		text += "\nWhat to do: " + printable(advice)
 	}
-	text += "\n\n" + nodesTable(nodes, v) + siteLines(s.Sites)
+	text += "\n\n" + nodesTable(nodes, v) + outlookLines(s, v)
 	if len(s.Trouble)+len(s.Notes)+len(s.Watchdog.Hints) > 0 {
 		text += "\n" + problemLines(s)
 	}
 	return text
 }
 
-// siteLines says what the loss of each site would cost.
-func siteLines(sites []pcp.Site) (text string) {
-	for _, s := range sites {
+// outlookLines says whether a failover would work now, and what the loss of each site would cost.
+func outlookLines(status clusterStatus, v view) (text string) {
+	if c := status.FailoverCheck; c != nil {
+		if text = "\n" + printable(c.Text); c.Checked != nil {
+			text += " (checked " + shortTime(*c.Checked, v.now) + ")"
+		}
+	}
+	for _, s := range status.Sites {
 		text += "\n" + printable(fmt.Sprintf("The loss of %s (%s) would cost %s", s.Name, strings.Join(s.Members, ", "), s.Text))
 	}
 	if text == "" {

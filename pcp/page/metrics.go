@@ -2,6 +2,7 @@ package page
 
 import (
 	"context"
+	"strconv"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -22,6 +23,11 @@ var (
 		"Number of servers that have a ready copy of the logical slot.", []string{"slot"}, nil)
 	replayMetric = prometheus.NewDesc("pgproxy_backend_replay_estimate_seconds",
 		"Estimated time that a standby with an agent needs to replay the WAL that it has received. Its promotion would take that long.", []string{"backend"}, nil)
+	failoverMetric = prometheus.NewDesc("pgproxy_failover_ready",
+		"1 if a failover would work now, and 0 otherwise. The labels have the answer (yes, partly, no, unknown or external), the server that would take over, and whether commits could be lost.",
+		[]string{"answer", "to", "may_lose_commits"}, nil)
+	failoverCheckedMetric = prometheus.NewDesc("pgproxy_failover_checked_timestamp_seconds",
+		"Time of the last check of the server that would take over in a failover.", nil, nil)
 	siteMetric = prometheus.NewDesc("pgproxy_site_info",
 		"1 for each member and each server of a cluster with sites, labeled by its site.", []string{"site", "member", "backend"}, nil)
 	siteLossMetric = prometheus.NewDesc("pgproxy_site_loss",
@@ -42,6 +48,8 @@ func (statusCollector) Describe(all chan<- *prometheus.Desc) {
 	all <- slotRetainedMetric
 	all <- slotCopiesMetric
 	all <- replayMetric
+	all <- failoverMetric
+	all <- failoverCheckedMetric
 	all <- siteMetric
 	all <- siteLossMetric
 }
@@ -72,6 +80,12 @@ func (c statusCollector) Collect(all chan<- prometheus.Metric) {
 	}
 	for backend, seconds := range status.Replay {
 		all <- prometheus.MustNewConstMetric(replayMetric, prometheus.GaugeValue, seconds, backend)
+	}
+	if c := status.FailoverCheck; c != nil {
+		all <- prometheus.MustNewConstMetric(failoverMetric, prometheus.GaugeValue, gauge(c.Answer == "yes"), c.Answer, c.To, strconv.FormatBool(c.MayLoseCommits))
+		if c.Checked != nil {
+			all <- prometheus.MustNewConstMetric(failoverCheckedMetric, prometheus.GaugeValue, float64(c.Checked.Unix()))
+		}
 	}
 	collectSites(all, status)
 }

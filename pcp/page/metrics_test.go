@@ -34,6 +34,7 @@ func TestMetricsFollowStatus(t *testing.T) {
 				got = append(got, fmt.Sprint(strings.Join(words, " "), " ", m.GetGauge().GetValue()))
 			}
 		}
+		want = append([]string{"failover_ready external false 0"}, want...) // The fixture does not manage its servers.
 		if slices.Sort(got); !slices.Equal(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}

@@ -141,7 +141,7 @@ function verdict() {
         (details && sentence('details: ' + details)), act: advice};
   }
   if (stops) return {tone: 'bad', sign: 'bad', head: 'Clients cannot write.', more: state.notes, text: 'The primary is down.', act: advice};
-  const p = primary(), change = state.changes[0], standbys = status.nodes.filter(n => n.role === 'standby' && n.status === 'up');
+  const p = primary(), change = state.changes[0];
   const cost = change && change.from && now() - seconds(change.at) < 36000 &&
     (change.kind === 'outage' ? `Writes were unavailable for ${change.no_writes_seconds.toFixed(1)} s until ${when(seconds(change.at))}: ${change.reason}.` :
     (change.to !== change.from ? `${change.to} took over from ${change.from}` : `${change.to} resumed as the primary`) +
@@ -154,11 +154,9 @@ function verdict() {
     return {tone: 'info', sign: 'info', since: seconds(task.since), head: `${task.name} is rejoining: ${status.tasks[task.name]}.`, more: state.notes,
       progress: percent && percent[1] / 100, text: cost || 'Reads and writes continue without this server.', act: calm};
   }
-  const heirs = standbys.filter(n => n.failover_priority !== 0), needed = state.notes.some(p => p.kind === 'host_needed');
-  const ready = heirs.length ? `${list(heirs.map(n => n.name), 'or')} can take over if ${needed ? 'its server' : 'it'} fails.` :
-    standbys.length ? 'no standby is promoted automatically.' : 'no standby is available.';
+  const needed = state.notes.some(p => p.kind === 'host_needed');
   return {tone: 'ok', sign: 'ok', since: Math.max(...status.nodes.map(n => seconds(n.since))), head: 'The cluster is healthy.', more: state.notes,
-    text: cost || (p ? `${p.name} is the primary, and ${ready}` : ''), act: needed ? 'The loss of a host can stop writes.' : calm};
+    text: cost || (p ? `${p.name} is the primary.` : ''), act: needed ? 'The loss of a host can stop writes.' : calm};
 }
 
 // ---- Top bar and summary banner ----
@@ -171,6 +169,8 @@ function drawTop() {
   document.body.classList.toggle('old', old || !!state.status.cut_off);
   $('#sign').setAttribute('href', '#' + v.sign);
   put($('#sentence'), ['strong', v.head], v.text, ' ', ['em', v.act]);
+  const outlook = !old && !state.status.cut_off && state.status.failover_check;
+  put($('#outlook'), outlook && outlook.text + (outlook.checked ? ` (checked ${when(seconds(outlook.checked))}).` : '.'));
   put($('#more'), ...(v.more || []).map(p => ['li', p.text]));
   put($('#steps'), ...(v.steps || []).map((s, i) => ['li' + (i < v.step ? '.done' : ''), i === v.step && {'aria-current': 'step'},
     ['#' + (i < v.step ? 'ok' : i === v.step ? 'info' : 'later')], s, i < v.step && ['.sr', ' done']]));

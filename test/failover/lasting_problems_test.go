@@ -111,7 +111,7 @@ func TestLastingProblems(t *testing.T) {
 	linkDisk(t, h1, "1", false, unix.MS_RDONLY)
 	linkDisk(t, h2, "1", true, 0)
 	awaitProblems(ctx, t, h2, false, "archive_late h1", "certificate_expires h1", "certificate_expires h2", "certificate_expires h3",
-		"login_refused h1", "unprepared h1 note", "writes_fail h1", "disk_filling h2", "no_readers h1 note")
+		"login_refused h1", "not_ready h1", "writes_fail h1", "disk_filling h2", "no_readers h1 note")
 	awaitProblems(ctx, t, h2, false, "not_replaying h2", "not_streaming h3")
 	status, _ := h2.PCP(ctx, "status") // status exits with 1 because there are problems
 	for _, text := range []string{"is read-only", "replay is blocked by these sessions: ", "WAL has been waiting to be archived for more than 5 minutes"} {

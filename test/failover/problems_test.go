@@ -113,7 +113,7 @@ func publicText(p pcp.Problem) string {
 		return "commits wait because too few of the synchronous standbys"
 	case "synchronous_changed":
 		return "synchronous_standby_names was set"
-	case "file_faulty", "login_refused", "agent_locked_out", "not_replaying", "receiver_lost", "recovery_waits", "settings_differ", "unprepared":
+	case "file_faulty", "login_refused", "not_ready", "agent_locked_out", "not_replaying", "receiver_lost", "recovery_waits", "settings_differ", "unprepared":
 		text, _, _ := strings.Cut(p.Text, ": ")
 		return text
 	}

@@ -208,6 +208,7 @@ func Report(v View) cluster.Local {
 		l.Recovery = b.Recovery.ID
 		l.Rebuilt = v.Files.Rebuilt == b.Recovery.ID
 	}
+	l.StaysStopped = s.State == cluster.ServerStopped && v.staysStopped()
 	v.reportReplay(&l)
 	if o := v.State.Operation; o != nil {
 		l.Operation = o.ID

@@ -77,6 +77,9 @@ var provoke = map[string]func(*situation){
 	"synchronous_not_in_effect": func(s *situation) { s.deps.Synchronous = func() bool { return true } },
 	"member_lost":               func(s *situation) { s.membership.Members[1].State = "lost" },
 	"agent":                     func(s *situation) { s.h2.Local.Trouble = mark },
+	"not_ready": func(s *situation) {
+		s.h2.Local.Readiness = &cluster.Readiness{Defects: []cluster.Defect{{Blocks: cluster.CanStart, Text: mark, Advice: mark}}}
+	},
 	"member_silent": func(s *situation) {
 		s.membership.Members[1].State, s.membership.Members[1].Tolerated = "lost", true
 	},

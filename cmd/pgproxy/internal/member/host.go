@@ -99,6 +99,10 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		BeforeServing:      m.block.updateNow,
 		Digest:             m.digest,
 		Shared:             m.sharedDocument, Reversed: m.reportReversal, Login: m.logInToOwnServer,
+		Monitor: func() agent.MonitorRole {
+			c := m.running().Monitor
+			return agent.MonitorRole{User: c.User, Database: c.Database, PasswordFile: c.PasswordFile}
+		},
 		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
 		Bounds:  m.agentBounds,
 		Logger:  m.main.log, Registerer: registry,

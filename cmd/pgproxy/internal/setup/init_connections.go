@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+
+	"github.com/pgproxy/pgproxy/internal/readiness"
 )
 
 // connectionShare returns the number of connection slots that three busy members use on the primary. Each has a health
@@ -35,7 +37,7 @@ func whyKeepMaxConnections(found serverState, configured string, hasStandbys boo
 
 // needsRestart reports whether init has to restart the server.
 func needsRestart(found serverState) bool {
-	return slices.ContainsFunc(requirements(found), func(r requirement) bool { return r.restart && !r.metBy(found.Settings[r.name]) })
+	return slices.ContainsFunc(requirements(found), func(r readiness.Setting) bool { return r.Restart && !r.IsAmple(found.Settings[r.Name]) })
 }
 
 // addConnectionShare states pgproxy's share of max_connections in the plan, and adds it to the setting if possible. The

@@ -8,53 +8,26 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/readiness"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// A requirement is the lowest value of a setting that a cluster can work with.
-type requirement struct {
-	name, least string
-	restart     bool // a new value needs a restart
+// requirements returns the settings that the server needs.
+func requirements(found serverState) []readiness.Setting {
+	return readiness.Settings(readiness.Server{OtherSlots: found.Slots, Checksums: found.Settings["data_checksums"] == "on"})
 }
 
-// metBy reports whether value is at least as good as the required one.
-func (r requirement) metBy(value string) bool {
-	if least, err := strconv.Atoi(r.least); err == nil {
-		n, _ := strconv.Atoi(value) // PostgreSQL has validated the value.
-		return n >= least
-	}
-	return value == r.least || r.name == "wal_level" && value == "logical"
-}
-
-// requirements returns the settings that a server needs. wal_level comes before the settings that depend on it,
-// so that the server can start after any number of the changes.
-func requirements(found serverState) []requirement {
-	all := []requirement{
-		{"listen_addresses", "*", true}, // The other hosts copy the value, so it cannot name an address.
-		{"wal_level", "replica", true},
-		{"hot_standby", "on", true},
-		{"max_wal_senders", "10", true},
-		{"max_replication_slots", strconv.Itoa(max(10, found.Slots+4)), true},
-		{"full_page_writes", "on", false},
-		{"password_encryption", "scram-sha-256", false},
-	}
-	if found.Settings["data_checksums"] != "on" { // pg_rewind needs one of the two.
-		all = append(all, requirement{"wal_log_hints", "on", true})
-	}
-	return all
-}
-
-// decide returns the value to write, or "" if the configured one will do, and whether the server must restart.
+// decideSetting returns the value to write, or "" if the configured one will do, and whether the server must restart.
 // The configured value differs from the running one if the files were edited after the server started.
-func (r requirement) decide(running, configured string) (value string, restart bool) {
+func decideSetting(r readiness.Setting, running, configured string) (value string, restart bool) {
 	switch {
-	case r.metBy(configured):
-	case r.metBy(running):
+	case r.IsAmple(configured):
+	case r.IsAmple(running):
 		value = running
 	default:
-		value = r.least
+		value = r.Ample
 	}
-	return value, r.restart && !r.metBy(running)
+	return value, r.Restart && !r.IsAmple(running)
 }
 
 // settingSteps returns the steps that raise the server's settings and restart it, as far as either is needed.
@@ -63,21 +36,21 @@ func settingSteps(ctx context.Context, s *Server, found serverState) (steps []St
 	var script string
 	var changes, waiting []string
 	for _, r := range requirements(found) {
-		running := found.Settings[r.name]
-		configured, err := s.Setting(ctx, r.name)
+		running := found.Settings[r.Name]
+		configured, err := s.Setting(ctx, r.Name)
 		if err != nil {
 			return nil, fmt.Errorf("read PostgreSQL's configuration: %w", err)
 		}
-		if !r.metBy(running) && slices.Contains(found.Fixed, r.name) {
-			return nil, fmt.Errorf("pgproxy needs %s = %s, but the server's command line sets it to %s; remove it there", r.name, r.least, running)
+		if !r.IsAmple(running) && slices.Contains(found.Fixed, r.Name) {
+			return nil, fmt.Errorf("pgproxy needs %s = %s, but the server's command line sets it to %s; remove it there", r.Name, r.Ample, running)
 		}
-		value, restart := r.decide(running, configured)
+		value, restart := decideSetting(r, running, configured)
 		if value != "" {
-			script += fmt.Sprintf("ALTER SYSTEM SET %s = %s;\n", r.name, sqlquote.Literal(value))
-			changes = append(changes, fmt.Sprintf("%s = '%s' (now '%s')", r.name, value, configured))
+			script += fmt.Sprintf("ALTER SYSTEM SET %s = %s;\n", r.Name, sqlquote.Literal(value))
+			changes = append(changes, fmt.Sprintf("%s = '%s' (now '%s')", r.Name, value, configured))
 		}
 		if restart {
-			waiting = append(waiting, r.name)
+			waiting = append(waiting, r.Name)
 		}
 	}
 	if script != "" {

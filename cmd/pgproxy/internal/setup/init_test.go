@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/readiness"
 )
 
 func TestDescribeHost(t *testing.T) {
@@ -89,7 +90,7 @@ func TestInitAtSite(t *testing.T) {
 }
 
 func TestSettingsAreNeverLowered(t *testing.T) {
-	r := requirement{"max_wal_senders", "10", true}
+	r := readiness.Setting{Name: "max_wal_senders", Ample: "10", Restart: true}
 	for _, tc := range []struct {
 		running, configured, value string
 		restart                    bool
@@ -100,7 +101,7 @@ func TestSettingsAreNeverLowered(t *testing.T) {
 		{"4", "30", "", true},
 		{"30", "4", "30", false},
 	} {
-		if value, restart := r.decide(tc.running, tc.configured); value != tc.value || restart != tc.restart {
+		if value, restart := decideSetting(r, tc.running, tc.configured); value != tc.value || restart != tc.restart {
 			t.Errorf("%+v: got %q, %v", tc, value, restart)
 		}
 	}

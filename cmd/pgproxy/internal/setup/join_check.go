@@ -13,6 +13,8 @@ import (
 	"syscall"
 
 	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/readiness"
 )
 
 // checkPlace returns an error if the cluster has no place for the host. major is 0 for a witness.
@@ -57,10 +59,9 @@ func checkPlace(p *invite.Preview, name string, address netip.Addr, major int) e
 
 // checkLogins checks that the servers admit this host. It returns a note for each standby that is unreachable.
 func (j *joining) checkLogins(ctx context.Context, p *invite.Preview) (notes []string, err error) {
-	logins := []login{{user: p.Needs.MonitorUser, database: p.Needs.MonitorDatabase}}
+	logins := []readiness.Login{{User: p.Needs.MonitorUser, Database: p.Needs.MonitorDatabase}}
 	if j.server != nil {
-		user := p.Needs.ReplicationUser
-		logins = append(logins, login{user: user, database: "postgres"}, login{user: user, replication: true})
+		logins = append(logins, readiness.ReplicationLogins(p.Needs.ReplicationUser)...)
 	}
 	for _, b := range p.Backends {
 		if b.Agent == j.host.name {
@@ -70,10 +71,10 @@ func (j *joining) checkLogins(ctx context.Context, p *invite.Preview) (notes []s
 		from := j.host.address
 		for _, l := range logins {
 			address := b.Address
-			if l.user == p.Needs.ReplicationUser && b.ReplicationAddress != "" && j.host.replication.IsValid() {
+			if l.User == p.Needs.ReplicationUser && b.ReplicationAddress != "" && j.host.replication.IsValid() {
 				address, from = b.ReplicationAddress, j.host.replication
 			}
-			if err = during(ctx, "the server "+b.Name+" at "+address+" does not respond", func() error { return l.probe(ctx, address) }); err != nil {
+			if err = during(ctx, "the server "+b.Name+" at "+address+" does not respond", func() error { return login{Login: l}.probe(ctx, address) }); err != nil {
 				break
 			}
 		}
@@ -81,7 +82,7 @@ func (j *joining) checkLogins(ctx context.Context, p *invite.Preview) (notes []s
 		case errors.Is(err, errNotAdmitted):
 			lines := ""
 			for _, l := range logins {
-				lines += "\n  " + l.hbaLine(netip.PrefixFrom(from, from.BitLen()).String())
+				lines += "\n  " + l.Line(from)
 			}
 			advice := "Add these lines, and one for your applications, on every server"
 			if p.HBABlock {
@@ -160,8 +161,7 @@ func checkLibraries(s *Server, libraries []string) error {
 		return nil
 	}
 	for _, name := range libraries {
-		path := absoluteFrom(filepath.Dir(found[0]), strings.TrimPrefix(name, "$libdir/"))
-		if !exists(path) && !exists(path+".so") {
+		if _, missing := pgconf.FindLibrary(filepath.Dir(found[0]), name); missing {
 			return fmt.Errorf("the primary has %s in shared_preload_libraries, but this host lacks that library; install it", name)
 		}
 	}

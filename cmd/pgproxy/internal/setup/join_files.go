@@ -21,6 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/invite"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/readiness"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
@@ -137,7 +138,7 @@ func checkListeners(cfg *configs.Config) error {
 // the primary's data directory, which also proves that the standby will be able to log in. It returns the
 // result of pgconf.TLSFiles.
 func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.ReplicationConfig) (tls map[string]string, err error) {
-	l := login{user: r.User, database: "postgres", options: r.Options}
+	l := login{Login: readiness.Login{User: r.User, Database: "postgres"}, options: r.Options}
 	if content, sent := j.files.secrets[r.PasswordFile]; sent {
 		if l.password, err = secretfile.Parse(bytes.NewReader(content), r.PasswordFile); err != nil {
 			return nil, err

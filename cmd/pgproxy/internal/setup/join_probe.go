@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/readiness"
 )
 
 // loginTimeout limits one attempt to log in to another server.
@@ -22,10 +23,9 @@ var errNotAdmitted = errors.New("its pg_hba.conf does not admit this host")
 
 // A login is one kind of connection that this host makes to the other servers.
 type login struct {
-	user, database string
-	replication    bool
-	password       string
-	options        string // further libpq options
+	readiness.Login
+	password string
+	options  string // further libpq options
 }
 
 // connect opens the connection to the server at address. Without a password, it gives up as soon as the server
@@ -39,8 +39,8 @@ func (l login) connect(ctx context.Context, address string) (*pgconn.PgConn, err
 	if err != nil {
 		return nil, err
 	}
-	cfg.User, cfg.Database, cfg.Password, cfg.ConnectTimeout = l.user, l.database, l.password, loginTimeout
-	if l.replication {
+	cfg.User, cfg.Database, cfg.Password, cfg.ConnectTimeout = l.User, l.Database, l.password, loginTimeout
+	if l.Replication {
 		cfg.RuntimeParams["replication"] = "true"
 	}
 	if l.password == "" {
@@ -68,13 +68,4 @@ func (l login) probe(ctx context.Context, address string) error {
 		return nil
 	}
 	return fmt.Errorf("%w (%s)", errNotAdmitted, pg.Message)
-}
-
-// hbaLine returns a line for pg_hba.conf that admits the login from the given network.
-func (l login) hbaLine(network string) string {
-	database := l.database
-	if l.replication {
-		database = "replication"
-	}
-	return fmt.Sprintf("host %s %s %s scram-sha-256", database, l.user, network)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/readiness"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -236,7 +237,7 @@ func (l *leaving) remove(ctx context.Context, local *pcp.Client, d leaverView) e
 // slot, because the member is already removed, and a repetition could not do more.
 func (l *leaving) awaitSlots(ctx context.Context, d leaverView) error {
 	slot := agent.SlotName(d.backend)
-	monitor := login{user: l.cfg.Monitor.User, database: l.cfg.Monitor.Database}
+	monitor := login{Login: readiness.Login{User: l.cfg.Monitor.User, Database: l.cfg.Monitor.Database}}
 	monitor.password, _ = secretfile.Read(l.cfg.Monitor.PasswordFile) // The role may need none.
 	var remaining []string
 	bounded, cancel := context.WithTimeout(ctx, slotTimeout)

@@ -15,10 +15,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/loginlog"
+	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
 
 // StartTimeQuery returns the start time of the postmaster, which identifies one run of the server.
 const StartTimeQuery = "SELECT extract(epoch FROM pg_postmaster_start_time())"
+
+// LibraryDirectory is an SQL expression for the directory of PostgreSQL's libraries. It is NULL if the server also
+// searches other directories.
+const LibraryDirectory = `(SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR' AND current_setting('dynamic_library_path') = '$libdir')`
 
 // ConnConfig returns the configuration for a superuser connection to the local server.
 func (s *Server) ConnConfig() (*pgconn.Config, error) {
@@ -73,6 +78,7 @@ func (s *Server) Connect(ctx context.Context) (query.Session, error) {
 // LogIn connects to the named backend, and logs a failure.
 func (s *Server) LogIn(ctx context.Context, backend string, cfg *pgconn.Config) (*pgconn.PgConn, error) {
 	conn, err := pgconn.ConnectConfig(ctx, cfg)
+	err = pgprobe.NameForkFailure(err)
 	s.noteLogin(ctx, backend, cfg, err)
 	return conn, err
 }

@@ -59,7 +59,7 @@ func (k *Keeper) Check(ctx context.Context, doc *cluster.Shared) error {
 	for name, value := range settings {
 		// The server looks for the libraries of local_preload_libraries in a subdirectory.
 		if name == "shared_preload_libraries" || name == "session_preload_libraries" {
-			err = errors.Join(err, local.CheckLibraries(name, value, row[1]))
+			err = errors.Join(err, pgconf.CheckLibraries(name, value, row[1]))
 		}
 	}
 	return err

@@ -1,0 +1,228 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/jackc/pgerrcode"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/readiness"
+)
+
+// checkPart names a part of a check that can succeed or fail by itself. Each other server is a part too. The digit
+// orders the defects.
+type checkPart string
+
+const (
+	partHost    checkPart = "1 host" // Config.Lacks
+	partLogin   checkPart = "2 login"
+	partServer  checkPart = "3 server"
+	partMonitor checkPart = "4 monitor"
+)
+
+func partOfPeer(name string) checkPart { return checkPart("5 " + name) }
+
+// checkResult is the result of one check.
+type checkResult struct {
+	found map[checkPart][]cluster.Defect
+	// undecided has the parts that a busy, full or stopping server has kept from a verdict.
+	undecided map[checkPart]bool
+	err       error // why the local server could not be queried
+}
+
+// defects returns the defects of all parts, except for those named.
+func (r *checkResult) defects(except ...checkPart) (all []cluster.Defect) {
+	for _, part := range slices.Sorted(maps.Keys(r.found)) {
+		if !slices.Contains(except, part) {
+			all = append(all, r.found[part]...)
+		}
+	}
+	return all
+}
+
+// readinessCheck is one comparison of the server with the lists of package readiness. It changes nothing.
+type readinessCheck struct {
+	a        *Agent
+	backends []cluster.Backend
+	probed   func() map[string]cluster.Observation
+	result   checkResult
+
+	// checkServer fills in the remaining fields.
+	server               readiness.Server
+	values               readiness.Values
+	replication, monitor readiness.Role
+	roleAtFault          map[string]bool // the roles whose catalog entry explains a refused login
+}
+
+func (a *Agent) newCheck(backends []cluster.Backend, probed func() map[string]cluster.Observation) *readinessCheck {
+	// Skip the other DRBD host. It stands for the same server, so there is no streaming replication between the two.
+	if a.cfg.Storage != nil {
+		backends = slices.DeleteFunc(slices.Clone(backends), func(b cluster.Backend) bool { return b.Storage != "" && b.Name != a.deps.Backend })
+	}
+	c := &readinessCheck{
+		a: a, backends: backends, probed: probed, roleAtFault: map[string]bool{},
+		result: checkResult{found: map[checkPart][]cluster.Defect{}, undecided: map[checkPart]bool{}},
+		server: readiness.Server{Name: a.deps.Backend, Others: max(len(backends)-1, 0), OnDRBD: a.cfg.Storage != nil},
+		replication: readiness.Role{
+			User: a.cfg.Replication.User, Database: "postgres", Replication: true, Key: "agent.replication.user", PasswordFile: a.cfg.Replication.PasswordFile,
+		},
+	}
+	if a.deps.Monitor != nil {
+		m := a.deps.Monitor()
+		c.monitor = readiness.Role{User: m.User, Database: m.Database, Key: "monitor.user", PasswordFile: m.PasswordFile}
+	}
+	if a.deps.Shared != nil {
+		c.server.Shared = a.deps.Shared().Settings()
+	}
+	for i := range backends {
+		if b := &backends[i]; b.Name == a.deps.Backend {
+			c.server.Hosts = hostsOf(b.Address, a.addressOf(b))
+		}
+	}
+	return c
+}
+
+func (c *readinessCheck) add(part checkPart, found ...cluster.Defect) {
+	if len(found) > 0 {
+		c.result.found[part] = append(c.result.found[part], found...)
+	}
+}
+
+// checkReadiness checks the server of a running agent. Of the passive host of a DRBD disk, it checks only the programs.
+func (a *Agent) checkReadiness(ctx context.Context) *checkResult {
+	ctx, cancel := context.WithTimeout(ctx, readinessTimeout)
+	defer cancel()
+	state := a.deps.State()
+	c := a.newCheck(state.Backends, a.deps.Observations)
+	if c.add(partHost, a.cfg.defects()...); state.Passive(a.deps.Backend) {
+		return &c.result
+	}
+	return c.run(ctx)
+}
+
+// run checks the local server and the logins concurrently, so that it takes no longer than the slowest server.
+func (c *readinessCheck) run(ctx context.Context) *checkResult {
+	var logins sync.WaitGroup
+	peers := make([]peerLogins, len(c.backends))
+	for i := range c.backends {
+		if b := &c.backends[i]; b.Name != c.a.deps.Backend && b.Status != cluster.StatusDetached {
+			logins.Go(func() { peers[i] = c.tryPeer(ctx, b) })
+		}
+	}
+	var monitorErr error
+	if c.a.deps.Login != nil {
+		logins.Go(func() { monitorErr = c.a.deps.Login(ctx) })
+	}
+	limits := c.checkLocal(ctx)
+	logins.Wait()
+	c.judgeMonitor(monitorErr)
+	for _, p := range peers {
+		if p.backend != nil {
+			c.judgePeer(p)
+		}
+	}
+	if c.result.err == nil && limits != (datadir.Limits{}) {
+		c.add(partServer, c.lowLimits(limits, peers)...)
+	}
+	return &c.result
+}
+
+// checkLocal logs in to the local server and checks it. If the server admits no new session, the kept connection of a
+// running agent serves instead.
+func (c *readinessCheck) checkLocal(ctx context.Context) (limits datadir.Limits) {
+	var conn query.Conn = c.a.server.Conn
+	loginCtx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	session, err := c.a.server.Connect(loginCtx)
+	switch running := c.a.deps.State != nil; {
+	case err == nil:
+		defer query.Close(session)
+		conn = session
+		if text := tooOld(session.PgConn); text != "" { // The queries would fail.
+			c.add(partServer, cluster.Defect{Blocks: cluster.AllAbilities, Text: text})
+			return limits
+		}
+	case !running:
+		c.result.err = err
+		return limits
+	default:
+		c.judgeOwnLogin(err)
+	}
+	limits, c.result.err = c.checkServer(ctx, conn)
+	switch lockedOut := len(c.result.found[partLogin]) > 0; {
+	case c.result.err == nil:
+	case lockedOut:
+	case mayPass(c.result.err):
+		c.result.undecided[partServer] = true
+	default:
+		c.add(partServer, cluster.Defect{
+			Blocks: cluster.AllAbilities, Text: fmt.Sprintf("the agent cannot check the server: %v", c.result.err), Advice: "see the server log of " + c.server.Name,
+		})
+	}
+	return limits
+}
+
+// mayPass reports whether a query may have failed only because the server is busy, full or stopping.
+func mayPass(err error) bool {
+	pg, refused := query.PgError(err)
+	if !refused {
+		return isUnreachable(err) || errors.Is(err, context.DeadlineExceeded)
+	}
+	return pgerrcode.IsInsufficientResources(pg.Code) || pgerrcode.IsOperatorIntervention(pg.Code) || pgerrcode.IsTransactionRollback(pg.Code)
+}
+
+// lowLimits finds the settings in datadir.StandbyLimits, such as max_connections, that are lower on the local server
+// than on another one. The agent raises them when it starts a standby, unless agent.start_command does that.
+func (c *readinessCheck) lowLimits(own datadir.Limits, peers []peerLogins) (all []cluster.Defect) {
+	for i, l := range datadir.StandbyLimits {
+		most, on := own[i], ""
+		for _, p := range peers {
+			if p.limits[i] > most {
+				most, on = p.limits[i], p.backend.Name
+			}
+		}
+		if on == "" {
+			continue
+		}
+		d := cluster.Defect{Text: fmt.Sprintf("%s is %d, but %d on %s: a standby must not have a lower value than its primary", l.Name, own[i], most, on)}
+		if c.a.cfg.StartCommand != "" && c.values.Configured[l.Name] == c.values.Running[l.Name] {
+			d.Blocks, d.Peer, d.Advice = cluster.CanFollow, on, c.server.Set(l.Name, fmt.Sprint(most))
+			d.Text = "on " + c.server.Name + ", " + d.Text
+		}
+		all = append(all, d)
+	}
+	return all
+}
+
+// Defects checks the server now, and returns what it lacks. Unlike those in the agent's report, the defects are not
+// confirmed by a second check. The error says why the server could not be queried; the result is then incomplete.
+func (a *Agent) Defects(ctx context.Context) ([]cluster.Defect, error) {
+	if !a.deps.Managed || a.deps.State().Backend(a.deps.Backend) == nil {
+		return nil, nil
+	}
+	result := a.checkReadiness(ctx)
+	return result.defects(), result.err
+}
+
+// describeDefect returns the text of a defect for a list that may also be about other servers.
+func (a *Agent) describeDefect(d cluster.Defect) string {
+	if d.Peer != "" { // The text names both servers.
+		return d.String()
+	}
+	return a.deps.Backend + ": " + d.String()
+}
+
+// describeDefects returns the texts of a check for pgproxy check, which gets those of Config.Lacks with the file.
+func (a *Agent) describeDefects(result *checkResult) (texts []string) {
+	for _, d := range result.defects(partHost) {
+		texts = append(texts, a.describeDefect(d))
+	}
+	return texts
+}

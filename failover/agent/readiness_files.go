@@ -1,0 +1,252 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/osuser"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/readiness"
+)
+
+// This file checks the programs, files and directories that a start, a rewind and a base backup use. The agent runs as
+// the server's user, so it has the same access.
+
+// minFreeInodes is the number of files that a start or a promotion may have to create.
+const minFreeInodes = 100
+
+const fullAccess = unix.R_OK | unix.W_OK | unix.X_OK
+
+// programVersion finds the major version in the output of --version.
+var programVersion = regexp.MustCompile(`\) (\d+)`)
+
+// checkPrograms checks that the programs run, and belong to the major version of the data. It returns false if the
+// server's own program does not.
+func (c *readinessCheck) checkPrograms(ctx context.Context) (serverRuns bool) {
+	content, err := os.ReadFile(filepath.Join(c.a.server.DataDir(), "PG_VERSION"))
+	if err != nil {
+		c.cannotStart(err, "restore that file on "+c.server.Name)
+		return false
+	}
+	want := strings.TrimSpace(string(content))
+	for _, p := range readiness.Programs(c.server.OnDRBD) {
+		d := cluster.Defect{Blocks: p.Blocks, Advice: "reinstall PostgreSQL " + want + " on " + c.server.Name}
+		out, err := c.a.server.Command(ctx, p.Name, "--version").Output()
+		absent := errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)
+		switch m := programVersion.FindSubmatch(out); {
+		case ctx.Err() != nil:
+			return false
+		case absent && len(c.result.found[partHost]) > 0: // Config.Lacks has named the package.
+		case err != nil:
+			d.Text = fmt.Sprintf("run %s: %v", p.Name, local.CommandError(err))
+		case m == nil || string(m[1]) != want:
+			d.Text = fmt.Sprintf("%s reports the version %q, but the data needs version %s", p.Name, strings.TrimSpace(string(out)), want)
+		default:
+			continue
+		}
+		if d.Text != "" {
+			c.add(partServer, d)
+		}
+		if p.Name == "postgres" {
+			return false
+		}
+	}
+	return true
+}
+
+// asOwner returns a shell command that runs as the server's user, because that user controls the paths.
+func asOwner(command string) string { return "sudo -u " + ownerName() + " " + command }
+
+func ownerName() string { return readiness.Word(osuser.Name(uint32(os.Geteuid()))) }
+
+// checkAccess reports whether the server has the given access to path, and records a defect if it does not.
+func (c *readinessCheck) checkAccess(path string, mode uint32, blocks cluster.Ability) bool {
+	err := unix.Access(path, mode)
+	if err == nil {
+		return true
+	}
+	verb := "write"
+	if unix.Access(path, mode&^unix.W_OK) != nil {
+		verb = "read"
+	}
+	d := cluster.Defect{Blocks: blocks, Text: fmt.Sprintf("the server cannot %s %s: %v", verb, path, err), Advice: "restore it on " + c.server.Name}
+	if errors.Is(err, fs.ErrPermission) {
+		d.Advice = c.giveBack(path)
+	}
+	c.add(partServer, d)
+	return false
+}
+
+// giveBack returns the advice to give a file or a directory to the server's user.
+func (c *readinessCheck) giveBack(path string) string {
+	path = readiness.Word(disk.Resolve(path))
+	return readiness.Run(c.server.Name, "sudo chown -hR "+ownerName()+": "+path+" && "+asOwner("chmod -R u+rwX "+path))
+}
+
+// checkDataDirectory checks the data directory, the directories in it, and the files that prevent a start.
+func (c *readinessCheck) checkDataDirectory(version uint64) {
+	data := c.a.server.DataDir()
+	var info unix.Stat_t
+	if unix.Stat(data, &info) == nil && (info.Mode&0o027 != 0 || int(info.Uid) != os.Geteuid()) {
+		err := fmt.Errorf("the data directory %s must belong to %s and have the mode 0700 or 0750, but has the mode %04o", data, ownerName(), info.Mode&0o777)
+		c.cannotStart(err, readiness.Run(c.server.Name, "sudo chown -h "+ownerName()+": "+readiness.Word(data)+" && "+asOwner("chmod 700 "+readiness.Word(data))))
+	}
+	if !c.checkAccess(data, fullAccess, cluster.AllAbilities) {
+		return
+	}
+	for _, name := range readiness.Directories {
+		if dir := filepath.Join(data, name); errors.Is(unix.Access(dir, unix.F_OK), fs.ErrNotExist) {
+			c.cannotStart(errors.New("the directory "+dir+" is missing"), readiness.Run(c.server.Name, asOwner("mkdir -p -m 700 "+readiness.Word(dir))))
+		}
+	}
+	dirs := append(tablespaces(data), filepath.Join(data, "pg_wal", "archive_status"))
+	for _, name := range postgresNames {
+		if info, err := os.Stat(filepath.Join(data, name)); err == nil && info.IsDir() {
+			dirs = append(dirs, filepath.Join(data, name))
+		}
+	}
+	for _, dir := range dirs {
+		// A start creates archive_status, and a tablespace may just have been dropped.
+		if _, err := os.Lstat(dir); !errors.Is(err, fs.ErrNotExist) {
+			c.checkAccess(dir, fullAccess, cluster.AllAbilities)
+		}
+	}
+	c.checkAccess(filepath.Join(data, "global", "pg_control"), unix.R_OK|unix.W_OK, cluster.AllAbilities)
+	strays := []string{"recovery.conf"}
+	if version >= 150000 { // Until then, an exclusive backup has this file.
+		strays = append(strays, "backup_label")
+	}
+	for _, name := range strays {
+		if path := filepath.Join(data, name); disk.Exists(path) {
+			c.cannotStart(errors.New("the running server has the file "+path), readiness.Run(c.server.Name, asOwner("rm "+readiness.Word(path))))
+		}
+	}
+	c.checkInodes(serverDirs(data))
+}
+
+// checkInodes finds a file system on which no file can be created, although it may have free space.
+func (c *readinessCheck) checkInodes(dirs []string) {
+	for _, dir := range dirs {
+		var st unix.Statfs_t
+		if unix.Statfs(dir, &st) == nil && st.Files > 0 && st.Ffree < minFreeInodes {
+			c.add(partServer, cluster.Defect{
+				Blocks: cluster.AllAbilities, Text: "the file system of " + disk.Resolve(dir) + " has almost no free inodes",
+				Advice: "remove files from it on " + c.server.Name + ", but none of PostgreSQL's",
+			})
+			return
+		}
+	}
+}
+
+// checkOutsideFiles checks the sockets and the log that the configured settings name, and the agent's own files.
+// logFile is the collector's current file, or "".
+func (c *readinessCheck) checkOutsideFiles(logFile string) {
+	running, configured := c.values.Running, c.values.Configured
+	inData := func(path string) string {
+		return pgconf.Resolve(filepath.Join(c.a.server.DataDir(), "PG_VERSION"), path)
+	}
+	sockets := readiness.List(configured["unix_socket_directories"])
+	for _, dir := range sockets {
+		if !strings.HasPrefix(dir, "@") { // An abstract socket has no file.
+			c.checkCreatable(inData(dir), "unix_socket_directories")
+		}
+	}
+	if cfg, err := c.a.server.ConnConfig(); err == nil {
+		hasOwn := func(dirs []string) bool {
+			return slices.ContainsFunc(dirs, func(dir string) bool { return disk.Resolve(dir) == disk.Resolve(cfg.Host) })
+		}
+		if before := running["unix_socket_directories"]; hasOwn(readiness.List(before)) && !hasOwn(sockets) {
+			c.cannotStart(fmt.Errorf("after a restart, unix_socket_directories would lack %s, where the agent connects", cfg.Host), c.server.Set("unix_socket_directories", cfg.Host))
+		}
+	}
+	// Without a start command, the agent passes the port itself.
+	if c.a.cfg.StartCommand != "" && configured["port"] != running["port"] {
+		if settings, _ := c.a.server.FileSettings(); settings["port"] != "" {
+			c.cannotStart(fmt.Errorf("after a restart, the server would listen on port %s", configured["port"]), c.server.Set("port", running["port"]))
+		}
+	}
+	if configured["logging_collector"] == "on" {
+		c.checkCreatable(inData(configured["log_directory"]), "log_directory")
+		if logFile != "" && disk.Exists(inData(logFile)) {
+			c.checkAccess(inData(logFile), unix.W_OK, cluster.CanStart)
+		}
+	}
+	if c.a.files.dir != "" && c.checkAccess(c.a.files.dir, fullAccess, cluster.AllAbilities) {
+		c.checkPassfile()
+	}
+}
+
+// checkCreatable checks that the server can write into the directory that a setting names, or can create it.
+func (c *readinessCheck) checkCreatable(dir, setting string) {
+	existing := dir
+	for errors.Is(unix.Access(existing, unix.F_OK), fs.ErrNotExist) {
+		existing = filepath.Dir(existing)
+	}
+	// A start command may create the directory with more privileges.
+	if err := unix.Access(existing, unix.W_OK|unix.X_OK); err != nil && (existing == dir || c.a.cfg.StartCommand == "") {
+		c.cannotStart(fmt.Errorf("the server cannot write into %s (%s): %w", dir, setting, err),
+			readiness.Run(c.server.Name, "sudo install -d -o "+ownerName()+" "+readiness.Word(dir)))
+	}
+}
+
+// checkPassfile checks the file from which the server and its tools read the replication role's password. The agent's
+// own logins do not use it. libpq ignores the file if other users can read it.
+func (c *readinessCheck) checkPassfile() {
+	password, path := *c.a.password.Load(), c.a.files.passfile()
+	if password == "" {
+		return
+	}
+	content, _ := os.ReadFile(path)
+	if info, err := os.Stat(path); err != nil || info.Mode()&0o077 != 0 || string(content) != passfileLine(c.replication.User, password) {
+		c.add(partServer, cluster.Defect{
+			Blocks: cluster.CanFollow, Text: "pgproxy's password file " + path + " was changed or removed",
+			Advice: readiness.Run(c.server.Name, "sudo systemctl restart pgproxy"),
+		})
+	}
+}
+
+// checkRejoin checks that this server can be rewound and rebuilt, and can be the source for the others.
+func (c *readinessCheck) checkRejoin() {
+	a, data := c.a, c.a.server.DataDir()
+	if !c.server.OnDRBD {
+		if err := a.checkReplaceable(); err != nil {
+			c.note("%v", err)
+		}
+		if err := a.checkUserFiles(data); err != nil {
+			c.add(partServer, cluster.Defect{Blocks: c.server.WithoutRewind(), Text: err.Error()})
+		}
+	} else if c.server.Others == 0 {
+		return
+	}
+	unreadable := map[string]bool{}
+	visit := func(rel string, _ fs.FileInfo) error {
+		if path := filepath.Join(data, rel); errors.Is(unix.Access(path, unix.R_OK), fs.ErrPermission) && !unreadable[rel] {
+			unreadable[rel] = true
+			c.add(partServer, cluster.Defect{
+				Blocks: cluster.CanLead, Advice: "move it away, or " + c.giveBack(path),
+				Text: fmt.Sprintf("the server cannot read %s: while that file exists, no other server can be rebuilt or rewound from this one", path),
+			})
+		}
+		return nil
+	}
+	entries, _ := os.ReadDir(data) // checkDataDirectory has reported the error.
+	for _, e := range entries {
+		if !isPostgresFile(e.Name()) {
+			_ = visit(e.Name(), nil)
+		}
+	}
+	_ = walkConfiguration(data, visit)
+}

@@ -1,0 +1,229 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/readiness"
+	"github.com/pgproxy/pgproxy/internal/sqlquote"
+)
+
+// This file checks the settings and rules with which the server would start again. PostgreSQL's programs and views
+// read the files, so that the verdict is the server's own.
+
+// checkStartFiles returns an error if the running server would not start again, or would then not work as it does now.
+func (a *Agent) checkStartFiles(ctx context.Context, conn query.Conn) error {
+	c := a.newCheck(a.deps.State().Backends, nil)
+	err := c.checkStart(ctx, conn)
+	for _, d := range c.result.defects() {
+		if d.Blocks&cluster.CanStart != 0 {
+			return errors.New(d.String())
+		}
+	}
+	return err
+}
+
+// cannotStart records that the server would not start because of err, unless that is nil.
+func (c *readinessCheck) cannotStart(err error, advice string) {
+	if err != nil {
+		c.add(partServer, cluster.Defect{Blocks: cluster.CanStart, Text: oneLine(err), Advice: advice})
+	}
+}
+
+// startQuery returns the facts on which the needed settings depend, and the places of the server's files.
+const startQuery = `SELECT current_setting('data_checksums'), (SELECT count(*) FROM pg_replication_slots WHERE NOT starts_with(slot_name, '` + plan.SlotPrefix + `')
+		AND NOT (temporary AND starts_with(slot_name, 'pg_repack_'))), -- REPACK has max_repack_replication_slots
+	` + local.LibraryDirectory + `, current_setting('server_version_num'), pg_current_logfile()`
+
+// checkStart checks everything that a start reads.
+func (c *readinessCheck) checkStart(ctx context.Context, conn query.Conn) error {
+	c.cannotStart(c.a.server.CheckVolumes(), "")
+	row, err := query.Row(ctx, conn, startQuery)
+	if err != nil {
+		return err
+	}
+	r := query.Reader{Row: row}
+	c.server.Checksums, c.server.OtherSlots = r.Text() == "on", int(r.Number())
+	c.server.RewindOnly = !c.server.OnDRBD && c.a.checkReplaceable() != nil
+	libraries, version, logFile := r.Text(), r.Number(), r.Text()
+	c.checkDataDirectory(version)
+	if !c.checkPrograms(ctx) {
+		return ctx.Err()
+	}
+	if valid, err := c.readValues(ctx, conn); !valid {
+		return err
+	}
+	c.add(partServer, readiness.CheckSettings(c.server, c.values)...)
+	c.add(partServer, readiness.CheckStart(c.server, c.values, hostMemory())...)
+	c.checkLibraries(libraries)
+	c.checkOutsideFiles(logFile)
+	c.cannotStart(c.a.checkTLSFiles(), "correct that file on "+c.server.Name)
+	return errors.Join(r.Err, c.checkRules(ctx, conn))
+}
+
+// fileSettings lists the settings that name the files of a start, or decide whether it needs them.
+var fileSettings = []string{"shared_preload_libraries", "session_preload_libraries", "unix_socket_directories", "logging_collector", "log_directory", "ssl", "port"}
+
+// valuesQuery returns the value of each of the given settings, and whether a restart may change it.
+const valuesQuery = `SELECT s.name, s.setting, s.source = 'command line' OR
+		coalesce(f.setting NOT IN (s.setting, current_setting(s.name)), s.source = 'configuration file')
+	FROM pg_settings s LEFT JOIN (SELECT DISTINCT ON (1) lower(name) AS name, setting FROM pg_file_settings ORDER BY 1, seqno DESC) f USING (name)
+	WHERE s.name IN (%s)`
+
+// readValues fills in c.values. It returns false if the query fails, or the server's program rejects the files.
+func (c *readinessCheck) readValues(ctx context.Context, conn query.Conn) (valid bool, err error) {
+	names := slices.Concat(fileSettings, readiness.StartSettings)
+	for _, s := range readiness.Settings(c.server) {
+		names = append(names, s.Name)
+	}
+	for _, l := range datadir.StandbyLimits {
+		names = append(names, l.Name)
+	}
+	for i := range names {
+		names[i] = sqlquote.Literal(names[i])
+	}
+	rows, err := query.Rows(ctx, conn, fmt.Sprintf(valuesQuery, strings.Join(names, ", ")))
+	if err != nil {
+		return false, err
+	}
+	c.values = readiness.Values{Running: map[string]string{}, Configured: map[string]string{}}
+	ask := map[string]bool{"shared_preload_libraries": true} // Each question costs a process, and any one judges all files.
+	for _, row := range rows {
+		c.values.Running[row[0]], c.values.Configured[row[0]] = row[1], row[1]
+		if row[2] == "t" {
+			ask[row[0]] = true
+		}
+	}
+	host, err := c.a.server.Startup()
+	if err != nil {
+		c.cannotStart(err, "correct that file on "+c.server.Name)
+		return false, nil
+	}
+	for _, name := range slices.Sorted(maps.Keys(ask)) {
+		value, err := c.a.server.ConfiguredValue(ctx, slices.Concat(c.a.server.ConfigOption(), host.Options), name)
+		if ctx.Err() != nil {
+			return false, ctx.Err()
+		} else if err != nil { // A reload ignores such files too, so the agent could not point the server at a new primary.
+			c.add(partServer, cluster.Defect{Blocks: cluster.AllAbilities, Text: oneLine(err), Advice: "correct that file on " + c.server.Name})
+			return false, nil
+		}
+		c.values.Configured[name] = value
+	}
+	return true, nil
+}
+
+// hostMemory reads /proc/meminfo. The result is zero if that fails.
+func hostMemory() (m readiness.Memory) {
+	content, _ := os.ReadFile("/proc/meminfo")
+	for line := range strings.Lines(string(content)) {
+		name, value, _ := strings.Cut(line, ":")
+		kilobytes, _ := strconv.ParseUint(strings.TrimSuffix(strings.TrimSpace(value), " kB"), 10, 64)
+		switch name {
+		case "MemTotal", "SwapTotal":
+			m.Total += kilobytes << 10
+		case "Hugetlb":
+			m.HugePages = kilobytes << 10
+		}
+	}
+	return m
+}
+
+// checkLibraries looks for the libraries that a start, a login and a standby load. dir is local.LibraryDirectory.
+func (c *readinessCheck) checkLibraries(dir string) {
+	for _, name := range []string{"shared_preload_libraries", "session_preload_libraries"} {
+		advice := "install that library on " + c.server.Name
+		if running := c.values.Running[name]; running == "" && c.values.Configured[name] != "" {
+			advice += ", or remove it from the setting"
+		}
+		c.cannotStart(pgconf.CheckLibraries(name, c.values.Configured[name], dir), advice)
+	}
+	if _, missing := pgconf.FindLibrary(dir, readiness.ReceiverLibrary); missing && !c.server.OnDRBD {
+		c.add(partServer, cluster.Defect{
+			Blocks: cluster.CanFollow, Text: fmt.Sprintf("the library %s is not in %s", readiness.ReceiverLibrary, dir), Advice: "reinstall PostgreSQL's server package on " + c.server.Name,
+		})
+	}
+}
+
+// rulesQuery returns the rules in the server's HBA file, its path, and the time at which the server last loaded its files.
+const rulesQuery = `SELECT json_build_object('rules', (SELECT json_agg(to_jsonb(r) - 'options' - 'error') FROM pg_hba_file_rules r),
+	'file', current_setting('hba_file'), 'loaded', extract(epoch FROM pg_conf_load_time()))`
+
+// checkRules checks the HBA file. Real logins judge the rules that are in effect. The rules of an edited file take
+// effect with the next reload, which is part of every promotion, so they are compared with the needed logins.
+func (c *readinessCheck) checkRules(ctx context.Context, conn query.Conn) error {
+	file := c.a.server.Layout().HBAFile
+	if file != "" && !c.checkAccess(file, unix.R_OK, cluster.CanStart) {
+		return nil
+	}
+	invalid, err := query.Row(ctx, conn, invalidLineQuery)
+	if err != nil {
+		return err
+	} else if invalid[0] != "" {
+		c.cannotStart(errors.New("the server's HBA file has an error in "+invalid[0]+"; see pg_hba_file_rules"), "correct that file on "+c.server.Name)
+		return nil
+	}
+	var hba struct {
+		Rules  []readiness.Rule
+		File   string
+		Loaded float64
+	}
+	if err := queryJSON(ctx, conn, rulesQuery, &hba); err != nil {
+		return err
+	}
+	loaded := time.UnixMicro(int64(hba.Loaded * 1e6))
+	edited := changedAfter(hba.File, loaded) || slices.ContainsFunc(hba.Rules, func(r readiness.Rule) bool { return changedAfter(r.File, loaded) })
+	if !edited && c.values.Configured["ssl"] == c.values.Running["ssl"] {
+		return nil
+	}
+	var refused, lines []string
+	try := func(who string, attempt readiness.Attempt, line string) {
+		if attempt.TLS = c.values.Configured["ssl"] == "on"; attempt.Refused(hba.Rules) && !slices.Contains(lines, line) {
+			refused, lines = append(refused, who), append(lines, line)
+		}
+	}
+	if own, known := c.ownAttempt(); known && !own.From.IsValid() {
+		try("the agent", own, readiness.SocketLine(own.User))
+	}
+	for _, from := range c.memberAddresses() {
+		if l := (readiness.Login{User: c.monitor.User, Database: c.monitor.Database}); l.User != "" {
+			try(fmt.Sprintf("the role %s from %s", l.User, from), readiness.Attempt{Login: l, From: from}, readiness.MemberLine(from))
+		}
+	}
+	for i := range c.backends {
+		from, known := ipOf(c.a.addressOf(&c.backends[i]))
+		for _, l := range readiness.ReplicationLogins(c.replication.User) {
+			if known && c.backends[i].Name != c.server.Name {
+				try(fmt.Sprintf("the role %s from %s", l.User, from), readiness.Attempt{Login: l, From: from}, readiness.ReplicationLine(l.User, from))
+			}
+		}
+	}
+	if len(refused) > 0 {
+		c.add(partServer, cluster.Defect{
+			Blocks: cluster.AllAbilities, Advice: admitAdvice(c.server.Name, lines...),
+			Text: fmt.Sprintf("after the next reload, %s would refuse %s", filepath.Clean(hba.File), strings.Join(refused, ", ")),
+		})
+	}
+	return nil
+}
+
+// changedAfter reports whether a file was changed or replaced after t. It uses the change time, which no tool preserves.
+func changedAfter(path string, t time.Time) bool {
+	var info unix.Stat_t
+	return unix.Stat(path, &info) == nil && time.Unix(info.Ctim.Unix()).After(t)
+}

@@ -1,0 +1,133 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+)
+
+// TestDefectsNeedConfirmation gives the watch a series of results.
+func TestDefectsNeedConfirmation(t *testing.T) {
+	w := readinessWatch{a: &Agent{log: slog.New(slog.DiscardHandler)}, interval: time.Minute, delay: 5 * time.Second}
+	defect := &checkResult{found: map[checkPart][]cluster.Defect{partLogin: {{Blocks: cluster.CanStart, Text: "refused"}}}}
+	busy, clean := &checkResult{undecided: map[checkPart]bool{partLogin: true, partServer: true}}, &checkResult{}
+	for i, step := range []struct {
+		result   *checkResult
+		reported int // -1 for no report
+		wait     time.Duration
+	}{
+		{busy, -1, w.delay},
+		{defect, -1, w.delay},
+		{clean, 0, w.interval},
+		{defect, 0, w.delay},
+		{busy, 0, w.interval},
+		{defect, 0, w.delay},
+		{defect, 1, 2 * w.delay},
+		{busy, 1, 2 * w.delay},
+		{clean, 0, w.interval},
+	} {
+		wait, reported := w.record(step.result, time.Now()), -1
+		if latest := w.latest.Load(); latest != nil {
+			reported = len(latest.defects)
+		}
+		if reported != step.reported || wait != step.wait {
+			t.Errorf("step %d: %d defects and the next check in %v, want %d and %v", i, reported, wait, step.reported, step.wait)
+		}
+	}
+}
+
+// TestHiddenDamage damages a running server in ways that its open sessions do not notice.
+func TestHiddenDamage(t *testing.T) {
+	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"wal_log_hints": "on"}}, "h1")
+	h1 := w.hosts["h1"]
+	h1.wait("the primary", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary && h1.agent.HBAFile() != "" })
+	inData := func(name string) string { return filepath.Join(h1.cfg.DataDirectory, name) }
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	edit := func(name string, change func(string) string) func() {
+		before, err := os.ReadFile(inData(name))
+		must(err)
+		must(os.WriteFile(inData(name), []byte(change(string(before))), 0o600))
+		return func() { must(os.WriteFile(inData(name), before, 0o600)) }
+	}
+	set := func(line string) func() func() {
+		return func() func() {
+			return edit("postgresql.auto.conf", func(old string) string { return old + line + "\n" })
+		}
+	}
+	reload := func() {
+		_, err := h1.agent.server.Conn.Run(t.Context(), "SELECT pg_reload_conf()")
+		must(err)
+	}
+	awaitDefect := func(want string, blocks cluster.Ability) {
+		t.Helper()
+		await.Until(t, "the defect "+want, func(ctx context.Context) error {
+			got, err := h1.agent.Defects(ctx)
+			matches := func(d cluster.Defect) bool { return d.Blocks == blocks && strings.Contains(d.String(), want) }
+			if clean := err == nil && len(got) == 0; clean == (want == "") && (clean || slices.ContainsFunc(got, matches)) {
+				return nil
+			}
+			return fmt.Errorf("got the defects %#v and the error %v", got, err)
+		}, await.Limit(30*time.Second))
+	}
+	awaitDefect("", 0)
+	logBefore, err := os.ReadFile(h1.cfg.LogFile)
+	must(err)
+	awaitDefect("", 0)
+	if log, _ := os.ReadFile(h1.cfg.LogFile); len(log) != len(logBefore) {
+		t.Errorf("a check has logged %q, want nothing", log[len(logBefore):])
+	}
+	for _, c := range []struct {
+		damage func() (repair func())
+		want   string
+		blocks cluster.Ability
+	}{
+		{set("listen_addresses = ''"), `listen_addresses would be "" after a restart`, cluster.CanStart},
+		{set("wal_level = minimal"), "allows neither WAL senders", cluster.CanStart},
+		{set("work_mem = 'much'"), "work_mem", cluster.AllAbilities},
+		{set("shared_preload_libraries = 'absent'"), "names absent", cluster.CanStart},
+		{set("unix_socket_directories = '/proc/absent'"), "cannot write into /proc/absent", cluster.CanStart},
+		{func() func() {
+			return edit("pg_hba.conf", func(old string) string { return "host replication all all reject\n" + old })
+		}, "would refuse the role repl from 127.0.0.1", cluster.AllAbilities},
+		{func() func() {
+			undo := edit("pg_hba.conf", func(old string) string { return "local all postgres reject\nhost all postgres all reject\n" + old })
+			reload()
+			return func() { undo(); reload() }
+		}, "the agent cannot log in to its server", cluster.AllAbilities},
+		{func() func() {
+			w.exec("h1", "ALTER ROLE repl PASSWORD 'other'")
+			return func() { w.exec("h1", "ALTER ROLE repl PASSWORD '"+pgtest.Password(pgtest.ReplUser)+"'") }
+		}, `\password repl`, cluster.CanFollow},
+		{func() func() {
+			must(os.Chmod(h1.cfg.DataDirectory, 0o755))
+			return func() { must(os.Chmod(h1.cfg.DataDirectory, 0o700)) }
+		}, "chmod 700", cluster.CanStart},
+		{func() func() {
+			must(os.Remove(inData("pg_twophase")))
+			return func() { must(os.Mkdir(inData("pg_twophase"), 0o700)) }
+		}, "pg_twophase is missing", cluster.CanStart},
+	} {
+		repair := c.damage()
+		awaitDefect(c.want, c.blocks)
+		if _, err := h1.agent.CheckRestart(t.Context()); err == nil && c.blocks&cluster.CanStart != 0 {
+			t.Errorf("with %q, CheckRestart has no error, want one", c.want)
+		}
+		repair()
+		awaitDefect("", 0)
+	}
+}
