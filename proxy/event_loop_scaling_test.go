@@ -156,6 +156,30 @@ func TestLoginOnAnUnusedLoop(t *testing.T) {
 	}
 }
 
+// TestMoveAwaitsDeferredOutput moves a session whose statement lies in the buffer of its loop.
+func TestMoveAwaitsDeferredOutput(t *testing.T) {
+	t.Setenv(movesVariable, "1h")
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Listen.Loops = 2 })
+	client := l.client()
+	value(t, client, "1")
+	conn, s := hijack(t, client), l.all()[0]
+	from := s.client.loop.Load()
+	to := l.loops[1-from.index]
+	betweenIterations(from, func() {
+		send(t, conn, pgwire.AppendQuery(nil, ""))
+		await.True(t, "the statement has arrived", s.client.sock.conn.Unread)
+		from.Post(taskFunc(func() { // runs after the statement was read, in the same iteration
+			s.locked(func() {
+				if s.moveTo(to); !s.io.deferred || s.client.loop.Load() != from {
+					t.Errorf("deferred output: %v, loop %d; want true and %d", s.io.deferred, s.client.loop.Load().index, from.index)
+				}
+			})
+		}))
+	})
+	wantMessage(t, conn, pgwire.EmptyQueryResponse)
+	await.True(t, "the session has moved", func() bool { return s.client.loop.Load() == to })
+}
+
 // TestSessionsMove moves sessions continually while they run short statements, wait for connections and exchange more
 // data than the sockets hold.
 func TestSessionsMove(t *testing.T) {
