@@ -18,8 +18,8 @@ const (
 	// busyShare is the share of a CPU at which a loop needs help. easyShare is the share that each loop is expected
 	// to use after their number was reduced. The distance between them keeps that number steady.
 	busyShare, easyShare = 0.7, 0.5
-	// longRun is the CPU time without a pause at which a loop needs help even if it is idle afterwards. Such a run
-	// comes from one client's expensive input, and delays all clients of the loop.
+	// longRun is the CPU time without a pause at which a loop needs help even if it is idle afterwards, or gets
+	// little CPU time. Such a run comes from one client's flood or expensive input, and delays all clients of the loop.
 	longRun = 25 * time.Millisecond
 	// calmTime is how long no loop must have needed help before their number is reduced.
 	calmTime = 5 * time.Second

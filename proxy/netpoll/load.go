@@ -11,8 +11,8 @@ import (
 // CPU would gain nothing from the help of another.
 type Load struct {
 	CPU time.Duration
-	// Longest is the most CPU time that the loop has used without yielding. It exceeds the longest iteration by less
-	// than 10 ms.
+	// Longest is the most CPU time that the loop has used in one iteration, or in a series of iterations that each
+	// left a connection with more to read. It may include up to 10 ms of other work.
 	Longest time.Duration
 }
 
@@ -25,6 +25,8 @@ func (l *Loop) TakeLoad() Load {
 // meter adds up the CPU time of a loop, whose thread can change whenever it yields.
 type meter struct {
 	began        time.Duration // CPU time of the thread at start
+	run          time.Duration // CPU time of the current series of iterations
+	caughtUp     bool          // true if an iteration since start has begun without input left over
 	cpu, longest atomic.Int64
 }
 
@@ -32,10 +34,13 @@ type meter struct {
 func (m *meter) start() { m.began = threadTime() }
 
 func (m *meter) stop() {
-	used := int64(threadTime() - m.began)
-	m.cpu.Add(used)
-	if used > m.longest.Load() {
-		m.longest.Store(used)
+	used := threadTime() - m.began
+	m.cpu.Add(int64(used))
+	if m.caughtUp {
+		m.run, m.caughtUp = 0, false
+	}
+	if m.run += used; int64(m.run) > m.longest.Load() {
+		m.longest.Store(int64(m.run))
 	}
 }
 

@@ -188,6 +188,7 @@ func (noopTask) Turn(*Loop) {}
 func (l *Loop) wait() (int, error) {
 	timeout := 0
 	if len(l.again) == 0 {
+		l.meter.caughtUp = true
 		l.mu.Lock()
 		if len(l.mu.posted) == 0 {
 			timeout, l.mu.sleeping = -1, true
