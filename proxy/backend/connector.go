@@ -49,6 +49,8 @@ type Deps struct {
 	CheckServer func(ctx context.Context, b cluster.Backend, t Term, s Server) error
 	// LoggedIn is called with the server process of each new connection. It must not block, and may be nil.
 	LoggedIn func(address string, pid uint32)
+	// CrashWarning is called when a backend warns a connection of the monitor role with SQLSTATE 57P02. It may be nil.
+	CrashWarning func(backend string)
 	// EndReplaced ends the sessions that Connector.Replaced reports. It may be nil.
 	EndReplaced func(ctx context.Context, primary cluster.Backend) error
 	// BelowTLS wraps raw before the TLS handshake. The owner of the connection can retrieve the wrapper with

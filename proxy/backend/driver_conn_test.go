@@ -6,12 +6,15 @@ import (
 	"io"
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -171,5 +174,37 @@ func TestConcurrentDriverReads(t *testing.T) {
 			})
 		}
 		readers.Wait()
+	}
+}
+
+// TestMonitorWitnessesCrash checks that a connection for pgproxy's own queries reports the warning of a crash.
+func TestMonitorWitnessesCrash(t *testing.T) {
+	f := challenge(t, func(final []byte) []byte {
+		warning, _ := (&pgproto3.NoticeResponse{Severity: "WARNING", Code: "57P02"}).Encode(nil)
+		greeting := fake.Greeting() // Its last six bytes are ReadyForQuery.
+		return slices.Concat(pgwire.AppendAuthentication(nil, 12, final), greeting[:len(greeting)-6], warning, greeting[len(greeting)-6:])
+	})
+	c := newTest(t, Config{TLS: DefaultTLS(), Monitor: MonitorConfig{User: "monitor"}, MonitorPassword: "pencil"})
+	var warned []string
+	c.deps.CrashWarning = func(backend string) { warned = append(warned, backend) }
+	// The fake server may fail the queries that follow the login.
+	if conn, err := c.OpenMonitor(t.Context(), cluster.Backend{Name: "h1", Address: f.Address}, nil, "", time.Minute); err == nil {
+		conn.Close()
+	}
+	if want := []string{"h1"}; !slices.Equal(warned, want) {
+		t.Errorf("warnings from %q, want %q", warned, want)
+	}
+}
+
+// TestForkFailureIsNamed checks the response of a postmaster that cannot start a process, with and without a request for TLS.
+func TestForkFailureIsNamed(t *testing.T) {
+	f := fake.NewServer(t, func(conn net.Conn) {
+		fake.ReadStartup(conn)
+		_, _ = conn.Write([]byte("Ecould not fork new process for connection: Resource temporarily unavailable\n\x00"))
+	})
+	for _, mode := range []SSLMode{SSLPrefer, SSLDisable} {
+		if _, err := withTLS(t, TLSConfig{Mode: mode}).logIn(t.Context(), f.Address); !errors.Is(err, pgwire.ErrCannotFork) {
+			t.Errorf("mode %s: got %v, want %v", mode, err, pgwire.ErrCannotFork)
+		}
 	}
 }

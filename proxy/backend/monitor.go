@@ -299,6 +299,12 @@ func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backen
 		m.connector.route(b.Address, t).configureDriver(&config.Config, func(d *dialed) *auth.Login {
 			return d.login(m.connector.credential(b.Address, who, who.Credential), who.User, auth.TrustMD5)
 		})
+	} else if warned := m.connector.deps.CrashWarning; warned != nil {
+		config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
+			if n.Code == pgerrcode.CrashShutdown {
+				warned(b.Name)
+			}
+		}
 	}
 	config.ConnectTimeout = authQueryTimeout
 	config.RuntimeParams["search_path"] = "pg_catalog"

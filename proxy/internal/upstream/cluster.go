@@ -336,6 +336,8 @@ func (c *Cluster) connectorDeps() backend.Deps {
 			return TermOf(t), err
 		},
 		PasswordRefused: func(user string) { c.Verifiers.Invalidate(user) },
+		// The probe alone is a poor witness: a lost connection causes one, and a process that is sending gets no warning.
+		CrashWarning: c.NoteCrashWarning,
 		MakeRoom: func(backend string, as auth.AccountName, code, routine string) bool {
 			return c.Pools.MakeRoom(backend, pool.User{Database: as.Database, Name: as.User}, code, routine)
 		},
