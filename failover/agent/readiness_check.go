@@ -101,7 +101,9 @@ func (a *Agent) checkReadiness(ctx context.Context) *checkResult {
 	defer cancel()
 	state := a.deps.State()
 	c := a.newCheck(state.Backends, a.deps.Observations)
-	if c.add(partHost, a.cfg.defects()...); state.Passive(a.deps.Backend) {
+	cfg := a.cfg
+	cfg.SetPaths(a.server.Paths()) // A major upgrade may have changed them.
+	if c.add(partHost, cfg.defects()...); state.Passive(a.deps.Backend) {
 		return &c.result
 	}
 	return c.run(ctx)
@@ -112,7 +114,7 @@ func (c *readinessCheck) run(ctx context.Context) *checkResult {
 	var logins sync.WaitGroup
 	peers := make([]peerLogins, len(c.backends))
 	for i := range c.backends {
-		if b := &c.backends[i]; b.Name != c.a.deps.Backend && b.Status != cluster.StatusDetached {
+		if b := &c.backends[i]; b.Name != c.a.deps.Backend && b.Status != cluster.StatusDetached && !c.knownSilent(b) {
 			logins.Go(func() { peers[i] = c.tryPeer(ctx, b) })
 		}
 	}
@@ -132,6 +134,15 @@ func (c *readinessCheck) run(ctx context.Context) *checkResult {
 		c.add(partServer, c.lowLimits(limits, peers)...)
 	}
 	return &c.result
+}
+
+// knownSilent reports whether the health checks get no response from b, so that a login would only wait for its timeout.
+func (c *readinessCheck) knownSilent(b *cluster.Backend) bool {
+	if c.a.deps.Observations == nil {
+		return false
+	}
+	o := c.a.deps.Observations()[b.Name]
+	return !o.At.IsZero() && !o.Alive
 }
 
 // checkLocal logs in to the local server and checks it. If the server admits no new session, the kept connection of a

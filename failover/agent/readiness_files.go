@@ -68,9 +68,13 @@ func (c *readinessCheck) checkPrograms(ctx context.Context) (serverRuns bool) {
 }
 
 // asOwner returns a shell command that runs as the server's user, because that user controls the paths.
-func asOwner(command string) string { return "sudo -u " + ownerName() + " " + command }
+func (c *readinessCheck) asOwner(command string) string {
+	return "sudo -u " + c.ownerName() + " " + command
+}
 
-func ownerName() string { return readiness.Word(osuser.Name(uint32(os.Geteuid()))) }
+func (c *readinessCheck) ownerName() string {
+	return readiness.Word(osuser.Name(c.a.server.Owner().Uid))
+}
 
 // checkAccess reports whether the server has the given access to path, and records a defect if it does not.
 func (c *readinessCheck) checkAccess(path string, mode uint32, blocks cluster.Ability) bool {
@@ -93,23 +97,23 @@ func (c *readinessCheck) checkAccess(path string, mode uint32, blocks cluster.Ab
 // giveBack returns the advice to give a file or a directory to the server's user.
 func (c *readinessCheck) giveBack(path string) string {
 	path = readiness.Word(disk.Resolve(path))
-	return readiness.Run(c.server.Name, "sudo chown -hR "+ownerName()+": "+path+" && "+asOwner("chmod -R u+rwX "+path))
+	return readiness.Run(c.server.Name, "sudo chown -hR "+c.ownerName()+": "+path+" && "+c.asOwner("chmod -R u+rwX "+path))
 }
 
 // checkDataDirectory checks the data directory, the directories in it, and the files that prevent a start.
 func (c *readinessCheck) checkDataDirectory(version uint64) {
 	data := c.a.server.DataDir()
 	var info unix.Stat_t
-	if unix.Stat(data, &info) == nil && (info.Mode&0o027 != 0 || int(info.Uid) != os.Geteuid()) {
-		err := fmt.Errorf("the data directory %s must belong to %s and have the mode 0700 or 0750, but has the mode %04o", data, ownerName(), info.Mode&0o777)
-		c.cannotStart(err, readiness.Run(c.server.Name, "sudo chown -h "+ownerName()+": "+readiness.Word(data)+" && "+asOwner("chmod 700 "+readiness.Word(data))))
+	if unix.Stat(data, &info) == nil && (info.Mode&0o027 != 0 || info.Uid != c.a.server.Owner().Uid) {
+		err := fmt.Errorf("the data directory %s must belong to %s and have the mode 0700 or 0750, but has the mode %04o", data, c.ownerName(), info.Mode&0o777)
+		c.cannotStart(err, readiness.Run(c.server.Name, "sudo chown -h "+c.ownerName()+": "+readiness.Word(data)+" && "+c.asOwner("chmod 700 "+readiness.Word(data))))
 	}
 	if !c.checkAccess(data, fullAccess, cluster.AllAbilities) {
 		return
 	}
 	for _, name := range readiness.Directories {
 		if dir := filepath.Join(data, name); errors.Is(unix.Access(dir, unix.F_OK), fs.ErrNotExist) {
-			c.cannotStart(errors.New("the directory "+dir+" is missing"), readiness.Run(c.server.Name, asOwner("mkdir -p -m 700 "+readiness.Word(dir))))
+			c.cannotStart(errors.New("the directory "+dir+" is missing"), readiness.Run(c.server.Name, c.asOwner("mkdir -p -m 700 "+readiness.Word(dir))))
 		}
 	}
 	dirs := append(tablespaces(data), filepath.Join(data, "pg_wal", "archive_status"))
@@ -131,7 +135,7 @@ func (c *readinessCheck) checkDataDirectory(version uint64) {
 	}
 	for _, name := range strays {
 		if path := filepath.Join(data, name); disk.Exists(path) {
-			c.cannotStart(errors.New("the running server has the file "+path), readiness.Run(c.server.Name, asOwner("rm "+readiness.Word(path))))
+			c.cannotStart(errors.New("the running server has the file "+path), readiness.Run(c.server.Name, c.asOwner("rm "+readiness.Word(path))))
 		}
 	}
 	c.checkInodes(serverDirs(data))
@@ -195,10 +199,12 @@ func (c *readinessCheck) checkCreatable(dir, setting string) {
 	for errors.Is(unix.Access(existing, unix.F_OK), fs.ErrNotExist) {
 		existing = filepath.Dir(existing)
 	}
-	// A start command may create the directory with more privileges.
-	if err := unix.Access(existing, unix.W_OK|unix.X_OK); err != nil && (existing == dir || c.a.cfg.StartCommand == "") {
+	err := unix.Access(existing, unix.W_OK|unix.X_OK)
+	// A start command may create the directory with more privileges, and runs the server outside pgproxy's sandbox.
+	commandMayCope := c.a.cfg.StartCommand != "" && (existing != dir || errors.Is(err, unix.EROFS))
+	if err != nil && !commandMayCope {
 		c.cannotStart(fmt.Errorf("the server cannot write into %s (%s): %w", dir, setting, err),
-			readiness.Run(c.server.Name, "sudo install -d -o "+ownerName()+" "+readiness.Word(dir)))
+			readiness.Run(c.server.Name, "sudo install -d -o "+c.ownerName()+" "+readiness.Word(dir)))
 	}
 }
 

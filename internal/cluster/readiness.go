@@ -66,7 +66,8 @@ func (s *State) Endangers(backend string, d Defect) Ability {
 		if mayBePrimary(*own) {
 			needed |= CanLead
 		}
-		if mayBePrimary(b) && (d.Peer == "" || d.Peer == b.Name) {
+		// A server that is out of service is itself the likely cause of a failed login to it.
+		if mayBePrimary(b) && (d.Peer == "" || d.Peer == b.Name && b.Up()) {
 			needed |= CanFollow
 		}
 	}

@@ -3,10 +3,12 @@ package local
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -34,10 +36,27 @@ func (s *Server) Command(ctx context.Context, program string, args ...string) *e
 	cmd.Dir = s.cfg.StateDir
 	// Use a separate process group, so that an interrupt from the terminal reaches only pgproxy.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if os.Geteuid() == 0 { // Only pgproxy check runs as root, which the server's program refuses.
+		cmd.SysProcAttr.Credential, cmd.Dir = s.Owner(), "/"
+	}
 	// WaitDelay limits the time to read the remaining output after the process exits. Exceeding it turns a
 	// success into an error, and a busy host can need several seconds.
 	cmd.WaitDelay = 10 * time.Second
 	return cmd
+}
+
+// Owner returns the server's user: that of this process or, for root, the owner of the data directory. It never returns
+// root, because the server's user controls the programs' environment.
+func (s *Server) Owner() *syscall.Credential {
+	const nobody = 65534
+	if os.Geteuid() != 0 {
+		return &syscall.Credential{Uid: uint32(os.Geteuid()), Gid: uint32(os.Getegid())}
+	}
+	var info syscall.Stat_t
+	if syscall.Stat(s.DataDir(), &info) != nil || info.Uid == 0 || info.Gid == 0 {
+		return &syscall.Credential{Uid: cmp.Or(info.Uid, nobody), Gid: nobody}
+	}
+	return &syscall.Credential{Uid: info.Uid, Gid: info.Gid}
 }
 
 // CommandError appends the last lines of a failed command's standard error to err.
