@@ -265,7 +265,7 @@ const unknownField = "the request is malformed: json: unknown field "
 // laterOptions maps the quoted names of such fields to their options.
 var laterOptions = map[string]string{
 	`"wait_seconds"`: "--wait", `"lose_slots"`: "--lose-slots", `"accept_pause"`: "--accept-pause", `"host_off"`: "--host-is-off",
-	`"if_needed"`: "--if-needed", `"dry_run"`: "--dry-run",
+	`"if_needed"`: "--if-needed", `"dry_run"`: "--dry-run", `"node"`: "the restart of one server", `"keep_primary"`: "--keep-primary",
 }
 
 // unknownRequestError means that a member of an earlier release does not have a request. It stands for HTTP status

@@ -111,11 +111,16 @@ func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
 	if state.Backend(o.Node) != nil {
 		return o, nil
 	}
+	return o, unknownServer(state, o.Node)
+}
+
+// unknownServer returns the error for an unknown server name. It lists the existing servers.
+func unknownServer(state *cluster.State, name string) error {
 	var names []string
 	for i := range state.Backends {
 		names = append(names, state.Backends[i].Name)
 	}
-	return o, conflict("unknown server %q; the servers are %s", o.Node, strings.Join(names, ", "))
+	return conflict("unknown server %q; the servers are %s", name, strings.Join(names, ", "))
 }
 
 // expectedEnd returns the time at which a detach or pause with the given planned duration should end. It
@@ -158,7 +163,7 @@ func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (ne
 		if inner := errors.Unwrap(err); inner != nil {
 			err = inner // drop the prefix that names the command
 		}
-		return cluster.State{}, false, conflict("%v", err)
+		return cluster.State{}, false, conflict("%w", err)
 	}
 	if tried.Epoch == state.Epoch && !r.dryRun {
 		return *state, false, nil

@@ -265,8 +265,8 @@ func TestRefused(t *testing.T) {
 		{"promote what is detached", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"})
 		}, promote("h2"), "h2 has status detached and role standby, but the target must be a standby that is up"},
-		{"promote in a failover", failing, promote("h2"), "a failover is already in progress"},
-		{"promote in a switchover", switching, promote("h2"), "a switchover is already in progress"},
+		{"promote in a failover", failing, promote("h2"), "a failover is in progress; nothing was changed"},
+		{"promote in a switchover", switching, promote("h2"), "a switchover is in progress; nothing was changed"},
 		{"promote without a primary", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindClearPrimary})
 		}, promote("h2"), "cannot switch over: there is no primary"},

@@ -276,6 +276,9 @@ func (s *Server) planPromote(ctx context.Context, r *request) error {
 	}
 	slots, err := s.deps.currentSlots(ctx)
 	changes := append([]string{}, s.deps.switchoverChanges(ctx, o.Node, false)...)
+	if text := s.deps.unloggedWarning(ctx, o.Node); text != "" {
+		changes = append(changes, text)
+	}
 	return r.out.value(promotePlan{append(changes, slotWarnings(slots, err, o.Node)...)})
 }
 

@@ -184,6 +184,15 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 			return nil, err
 		}
 		answer = slots
+	case unloggedVerb:
+		if deps.UnloggedTables == nil {
+			return nil, unknownVerb(verb)
+		}
+		names, err := deps.unloggedTables(context.Background())
+		if err != nil {
+			return nil, err
+		}
+		answer = names
 	case describeVerb:
 		if deps.Describe == nil {
 			return nil, unknownVerb(verb)

@@ -14,13 +14,13 @@ import (
 // httpError is an error with the HTTP status to respond with.
 type httpError struct {
 	status int
-	text   string
+	error
 }
 
-func (r *httpError) Error() string { return r.text }
+func (r *httpError) Unwrap() error { return r.error }
 
 func httpErrorf(status int, format string, args ...any) error {
-	return &httpError{status, fmt.Sprintf(format, args...)}
+	return &httpError{status, fmt.Errorf(format, args...)}
 }
 
 // conflict returns an error with status 409, for a command that is not possible in the current state.
@@ -105,6 +105,8 @@ func (s *Server) verbs() map[string]verb {
 		"POST promote":         s.awaitState(s.promote),
 		"POST promote/plan":    s.awaitState(s.planPromote),
 		"POST promote/prepare": s.awaitState(s.preparePromote),
+		"POST leave/plan":      s.awaitState(s.planLeave),
+		"POST restart/cancel":  s.awaitState(s.cancelRestart),
 		"POST restart":         s.awaitState(s.restart),
 		"POST restart/plan":    s.awaitState(s.planRestart),
 		"POST upgrade":         s.awaitState(s.upgrade),

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
 // promote makes a standby the primary.
@@ -87,6 +88,12 @@ func (s *Server) changePrimary(ctx context.Context, r *request, o nodeRequest) e
 	}
 	if o.Wait > 0 || time.Since(checked) >= keepAliveInterval { // a slot may have been created meanwhile
 		if err := s.awaitCopies(ctx, r, o); err != nil {
+			return err
+		}
+	}
+	unlogged := s.deps.unloggedWarning(ctx, o.Node)
+	if unlogged != "" {
+		if err := work.say("", "unlogged_end", unlogged); err != nil {
 			return err
 		}
 	}
@@ -312,16 +319,7 @@ func (s *Server) longTransactions(ctx context.Context) (long, silent []string) {
 
 // streamingStandbys returns the standbys that stream from the primary.
 func (s *Server) streamingStandbys(state *cluster.State) []string {
-	var all []string
-	observed := s.deps.Observations()
-	for _, b := range state.Backends {
-		o := observed[b.Name]
-		if b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby && o.Ready && o.Address == b.Address &&
-			o.Timeline == state.Timeline && (o.Streaming || o.ReplicaState == "streaming") {
-			all = append(all, b.Name)
-		}
-	}
-	return all
+	return planned.View{State: state, Observed: s.deps.Observations()}.Streaming()
 }
 
 // awaitFollowers waits up to followWait for servers to stream from the new primary, and then sends the result
@@ -371,11 +369,17 @@ func (s *Server) checkPromote(ctx context.Context, node string) error {
 	if !s.deps.Managed {
 		return conflict("promote requires failover.mode: managed")
 	}
-	state := s.deps.Cluster.State()
+	v, _ := s.deps.view(ctx) // awaitAgents reports the error.
+	change := planned.Change{Kind: planned.Switchover}
+	if !v.PrimaryWorks() {
+		change.Kind = planned.Rescue
+	}
+	if err := mayBegin(v, change); err != nil {
+		return err
+	}
+	state := v.State
 	old, target := state.Backend(state.Primary), state.Backend(node)
 	switch {
-	case state.Operation != nil:
-		return conflict("%s is already in progress", state.Operation.Kind.Indefinite())
 	case old == nil:
 		return conflict("cannot switch over: there is no primary")
 	case old != target && old.Status == cluster.StatusDown && state.Guarantee.AtStake(old.Name) != "":

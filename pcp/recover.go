@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
 // Progress describes the progress of a rebuild.
@@ -104,6 +105,9 @@ func joinAgain(node string) string {
 
 func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeRequest) (cluster.State, bool, error) {
 	state := s.deps.Cluster.State()
+	if err := mayBegin(planned.View{State: state}, planned.Change{Kind: planned.Rebuild}); err != nil {
+		return cluster.State{}, false, err
+	}
 	// Below Release120, every rebuild uses pg_basebackup.
 	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace, FromPrimary: o.FromPrimary && state.Format >= cluster.Release120}
 	// Wait for the backend's agent only if the cluster state allows the rebuild. Otherwise let propose reject

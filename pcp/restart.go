@@ -1,6 +1,7 @@
 package pcp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
 const (
@@ -24,11 +26,23 @@ const (
 // RestartOptions is the body of the restart command.
 type RestartOptions struct {
 	Pending bool `json:"pending,omitempty"` // restart only the servers on which a setting or an update waits for a restart
+	// Node restarts only this server. The primary then restarts in place.
+	Node string `json:"node,omitempty"`
+	// KeepPrimary restarts the primary in place instead of switching over, which keeps the rows of unlogged tables.
+	KeepPrimary bool `json:"keep_primary,omitempty"`
 	// AcceptPause is the same as in SwitchoverOptions.
 	AcceptPause bool `json:"accept_pause,omitempty"`
 	// Steps is the plan that the operator has confirmed. If it is not nil, the command fails if its own plan
 	// is different.
 	Steps []RestartStep `json:"steps,omitzero"`
+}
+
+// command returns the command line that continues a run with these options.
+func (o RestartOptions) command() string {
+	if o.KeepPrimary && o.Node == "" {
+		return "pgproxy restart --keep-primary"
+	}
+	return strings.TrimSpace("pgproxy restart " + o.Node)
 }
 
 // RestartPlan describes what the restart command would do.
@@ -75,7 +89,7 @@ func (c *Client) streamRestart(ctx context.Context, path string, o RestartOption
 		return fn(*item.Event)
 	})
 	if isUnknownRequest(err) {
-		err = errors.New("this member runs an earlier release that has no restart command; nothing was changed")
+		err = errors.New("this member runs an earlier release that lacks this command; nothing was changed")
 	} else if err != nil && err.Error() == ErrPlanChanged.Error() {
 		err = ErrPlanChanged
 	}
@@ -132,7 +146,7 @@ func (s *Server) restart(ctx context.Context, r *request) error {
 			return err
 		}
 		if err := run.perform(ctx, step); err != nil {
-			return fmt.Errorf("step %d of %d failed: %w; remove the cause and run pgproxy restart again to continue", i+1, len(plan.Steps), err)
+			return fmt.Errorf("step %d of %d failed: %w; remove the cause and run %s again to continue", i+1, len(plan.Steps), err, run.options.command())
 		}
 	}
 	return run.finish(ctx)
@@ -156,7 +170,7 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 		return plan, err
 	}
 	state := run.s.deps.Cluster.State()
-	if err := run.s.checkRestartable(state); err != nil {
+	if err := cmp.Or(run.s.checkRestartable(state), run.checkNode(state)); err != nil {
 		return plan, err
 	}
 	outdated, _ := run.outdatedServers(ctx, state)
@@ -175,41 +189,13 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	if err != nil {
 		return plan, fmt.Errorf("%w; nothing was changed", err)
 	}
-	resumes := state.Restart.Resumable(time.Now())
-	if resumes {
-		plan.Notes = append(plan.Notes, "this continues an interrupted restart")
+	v, _ := run.s.deps.view(ctx) // checkServers has just reached every agent
+	if v.Slots, err = run.s.deps.currentSlots(ctx); err != nil && len(v.Slots) == 0 {
+		plan.Notes = slotWarnings(nil, err, "")
 	}
-	run.primary, run.started, run.rejected = state.Primary, make(map[string]string), make(map[string]int)
-	slots, err := run.s.deps.currentSlots(ctx)
-	if err != nil && len(slots) == 0 {
-		plan.Notes = append(plan.Notes, slotWarnings(nil, err, "")...)
-	}
-	reports, _ := run.s.deps.reports(ctx) // checkServers has just reached every agent
-	mismatches := func(name string) int { return agentReport(reports, state.Backend(name).Agent, name).Mismatches() }
-	outdated, _ = run.outdatedServers(ctx, state)
-	streaming := run.s.streamingStandbys(state)
-	for _, s := range servers {
-		s.differs = mismatches(s.name) > mismatches(state.Primary)
-		s.remote = state.OtherSite(s.name, state.Primary)
-		s.loses = slotNames(cluster.LostBy(slots, s.name))
-		run.started[s.name], run.rejected[s.name] = s.Started, len(s.Rejected)
-		if s.due = len(s.Pending) > 0; s.due {
-			plan.Notes = append(plan.Notes, s.describePending())
-		}
-		if s.outdated = slices.Contains(outdated, s.name); s.outdated {
-			s.due, s.disconnected = true, s.name != state.Primary && !slices.Contains(streaming, s.name)
-			plan.Notes = append(plan.Notes, s.name+" needs a restart, because PostgreSQL was updated")
-		}
-		if s.due = s.due || !run.options.Pending && (!resumes || slices.Contains(state.Restart.Due, s.name)); s.due {
-			run.due = append(run.due, s.name)
-		}
-	}
-	for i := range state.Backends {
-		if b := &state.Backends[i]; !takesPart(b) {
-			plan.Notes = append(plan.Notes, b.Name+" is left out, because it is detached or has no agent")
-		}
-	}
-	if plan.Steps, err = orderRestart(servers[0], servers[1:]); plan.Steps == nil {
+	v.State = state
+	plan.Notes = append(plan.Notes, run.markDue(v, servers)...)
+	if plan.Steps, err = orderRestart(servers[0], run.rank(v, servers)); plan.Steps == nil {
 		plan.Steps = []RestartStep{}
 	}
 	plan.Notes = append(plan.Notes, run.describeLastStep(ctx, plan.Steps, servers)...)
@@ -228,28 +214,91 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	return plan, err
 }
 
+// markDue decides which servers the run restarts, and returns the plan's notes on them.
+func (run *restartRun) markDue(v planned.View, servers []*restartServer) (notes []string) {
+	state, o := v.State, run.options
+	resumes := state.Restart.Resumable(v.Now)
+	if resumes {
+		notes = append(notes, "this continues an interrupted restart")
+	}
+	run.primary, run.started, run.rejected = state.Primary, make(map[string]string), make(map[string]int)
+	for _, s := range servers {
+		run.started[s.name], run.rejected[s.name] = s.Started, len(s.Rejected)
+		if len(s.Pending) > 0 {
+			notes = append(notes, s.describePending())
+		}
+		s.disconnected = s.name != state.Primary && !slices.Contains(v.Streaming(), s.name)
+		if s.outdated = slices.ContainsFunc(v.Reports.Outdated(state), func(l *cluster.Local) bool { return l.Backend == s.name }); s.outdated {
+			notes = append(notes, s.name+" needs a restart, because PostgreSQL was updated")
+		}
+		requested := !o.Pending && (!resumes || o.Node != "" || slices.Contains(state.Restart.Due, s.name))
+		if s.due = run.concerns(s.name) && (requested || s.outdated || len(s.Pending) > 0); s.due {
+			run.due = append(run.due, s.name)
+		}
+	}
+	for i := range state.Backends {
+		if b := &state.Backends[i]; !takesPart(b) && run.concerns(b.Name) {
+			notes = append(notes, b.Name+" is left out, because it is detached or has no agent")
+		}
+	}
+	return notes
+}
+
+// concerns reports whether the operator has named this server, or none.
+func (run *restartRun) concerns(name string) bool {
+	return run.options.Node == "" || run.options.Node == name
+}
+
+func (run *restartRun) keepsPrimary() bool { return run.options.KeepPrimary || run.options.Node != "" }
+
+// rank returns the standbys among servers, the best successor first, and marks those that the run does not promote.
+func (run *restartRun) rank(v planned.View, servers []*restartServer) (standbys []*restartServer) {
+	for _, as := range v.Standbys() {
+		if i := slices.IndexFunc(servers, func(s *restartServer) bool { return s.name == as.Name }); i >= 0 {
+			s := servers[i]
+			if s.passedOver = s.whyPassedOver(as, servers[0]); run.keepsPrimary() {
+				s.passedOver = "the primary is kept"
+			}
+			standbys = append(standbys, s)
+		}
+	}
+	return standbys
+}
+
 // describeLastStep returns the notes on how the primary is restarted: what a switchover changes for clients, or
 // which standbys cannot replace it.
 func (run *restartRun) describeLastStep(ctx context.Context, steps []RestartStep, servers []*restartServer) (notes []string) {
 	for _, step := range steps {
-		switch step.Action {
-		case restartSwitchover:
-			return run.s.deps.switchoverChanges(ctx, step.To, true)
-		case restartPrimary:
+		switch {
+		case step.Action == restartSwitchover:
+			notes = run.s.deps.switchoverChanges(ctx, step.To, true)
+			if text := run.s.deps.unloggedWarning(ctx, step.To); text != "" {
+				notes = append(notes, text+"; with --keep-primary they keep their rows")
+			}
+		case step.Action == restartPrimary && !run.keepsPrimary():
 			for _, s := range servers[1:] {
-				if s.remote {
-					notes = append(notes, s.name+" is not promoted, because it is at another site")
-				} else if name := s.lacksPending(servers[0]); name != "" {
-					notes = append(notes, fmt.Sprintf("%s is not promoted, because it is not known to have the new value of %s", s.name, name))
-				} else if s.differs {
-					notes = append(notes, s.name+" is not promoted, because its host does not match the databases; see pgproxy status")
-				} else if s.loses != "" {
-					notes = append(notes, fmt.Sprintf("%s is not promoted, because it has no ready copy of these logical slots: %s", s.name, s.loses))
+				if s.passedOver != "" {
+					notes = append(notes, s.name+" is not promoted, because "+s.passedOver)
 				}
 			}
 		}
 	}
 	return notes
+}
+
+// checkNode returns an error if the server that the operator has named cannot be restarted by itself.
+func (run *restartRun) checkNode(state *cluster.State) error {
+	name := run.options.Node
+	switch b := state.Backend(name); {
+	case name == "":
+	case b == nil:
+		return unknownServer(state, name)
+	case !takesPart(b):
+		return conflict("%s is detached or has no agent, so pgproxy does not restart it", name)
+	case state.Restart.Resumable(time.Now()) && slices.ContainsFunc(state.Restart.Due, func(due string) bool { return due != name }):
+		return conflict("a run of pgproxy restart is unfinished; complete it, or run pgproxy restart --cancel")
+	}
+	return nil
 }
 
 // takesPart reports whether a rolling restart includes b.
@@ -298,33 +347,33 @@ func (run *restartRun) await(ctx context.Context, limit time.Duration, why func(
 // settle waits for a failover, a switchover or the restart of a standby to end. It then waits up to limit until
 // the primary is up and all standbys are streaming, except those that may need their restart for that.
 func (run *restartRun) settle(ctx context.Context, limit time.Duration) error {
-	if err := run.await(ctx, promoteWait+time.Minute, whyBusy); err != nil {
+	if err := run.await(ctx, promoteWait+time.Minute, run.whyBusy); err != nil {
 		return err
 	}
 	return run.await(ctx, limit, func(state *cluster.State) string {
-		if state.UpPrimary() == nil {
-			return "no primary is up"
+		if why := (planned.View{State: state}).Obstacle(planned.Change{Kind: planned.Restart}); why != "" {
+			return why
 		}
 		outdated, _ := run.outdatedServers(ctx, state)
 		settled := append(run.s.streamingStandbys(state), outdated...)
+		if run.id == 0 { // The restart may be the remedy for the named standby.
+			settled = append(settled, run.options.Node)
+		}
 		for i := range state.Backends {
 			if b := &state.Backends[i]; takesPart(b) && b.Name != state.Primary && !slices.Contains(settled, b.Name) {
 				return fmt.Sprintf("%s is not streaming from %s (see pgproxy health, or detach it to leave it out)", b.Name, state.Primary)
 			}
 		}
-		return whyBusy(state)
+		return ""
 	})
 }
 
-// whyBusy describes the change to the servers that is in progress, or returns "" if there is none.
-func whyBusy(state *cluster.State) string {
-	switch {
-	case state.Operation != nil:
-		return state.Operation.Kind.Indefinite() + " is in progress"
-	case state.Restart != nil && state.Restart.Standby != "":
-		return state.Restart.Standby + " is being restarted"
+// whyBusy describes the step or operation in progress, which ends by itself. It returns "" if there is none.
+func (run *restartRun) whyBusy(state *cluster.State) string {
+	if state.Operation == nil && !state.RestartingStandby() {
+		return ""
 	}
-	return ""
+	return planned.View{State: state}.Obstacle(planned.Change{Kind: planned.Restart})
 }
 
 // checkServers asks the agents what a restart would change. The primary is the first server of the result.
@@ -332,8 +381,7 @@ func (run *restartRun) checkServers(ctx context.Context, state *cluster.State) (
 	if p := state.UpPrimary(); p == nil || !takesPart(p) {
 		return nil, conflict("no primary with an agent is up")
 	}
-	reports, err := run.s.deps.awaitReports(ctx)
-	if err != nil {
+	if _, err := run.s.deps.awaitReports(ctx); err != nil {
 		return nil, err
 	}
 	if err := run.r.out.keepAlive(); err != nil {
@@ -346,10 +394,7 @@ func (run *restartRun) checkServers(ctx context.Context, state *cluster.State) (
 		if !takesPart(b) {
 			continue
 		}
-		s := &restartServer{name: b.Name, priority: b.Preference.Priority()}
-		if l := agentReport(reports, b.Agent, b.Name); l != nil && l.Delayed {
-			s.priority = 0
-		}
+		s := &restartServer{name: b.Name}
 		if b.Name == state.Primary {
 			servers[0] = s
 		} else {
@@ -410,7 +455,7 @@ func (run *restartRun) perform(ctx context.Context, step RestartStep) error {
 		case state.Restart.Failed != "":
 			failed = conflict("%s: %s", step.Node, state.Restart.Failed)
 		}
-		return whyBusy(state)
+		return run.whyBusy(state)
 	})
 	if err := errors.Join(err, failed); err != nil {
 		return err
@@ -473,8 +518,8 @@ func (run *restartRun) finish(ctx context.Context) error {
 		if slices.Contains(run.due, s.name) && s.Started == run.started[s.name] {
 			return conflict("%s was not restarted; see pgproxy events", s.name)
 		}
-		if text := s.describePending(); text != "" {
-			return conflict("all steps are done, but %s; run pgproxy restart again", text)
+		if text := s.describePending(); text != "" && run.concerns(s.name) {
+			return conflict("all steps are done, but %s; run %s again", text, run.options.command())
 		}
 	}
 	if _, _, err := run.s.propose(ctx, run.r, cluster.Command{Kind: cluster.KindRestart, Off: true}); err != nil {

@@ -1,7 +1,6 @@
 package pcp
 
 import (
-	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -9,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
 // These are the values of RestartStep.Action.
@@ -40,13 +40,11 @@ func (s RestartStep) String() string {
 type restartServer struct {
 	cluster.RestartCheck
 	name         string
-	priority     int    // failover_priority, or 0 if the server should not become the primary
-	due          bool   // true if the server has to be restarted
-	outdated     bool   // the server runs a replaced program, and may be unable to reconnect to a primary
-	disconnected bool   // the server is outdated and does not stream
-	differs      bool   // the server's host matches the databases less well than the primary's
-	remote       bool   // the server is at another site than the primary
-	loses        string // names of the logical slots that a switchover to the server would lose
+	due          bool // true if the server has to be restarted
+	outdated     bool // the server runs a replaced program, and may be unable to reconnect to a primary
+	disconnected bool // the server is outdated and does not stream
+	// passedOver is the reason why the restart does not promote this standby, or "".
+	passedOver string
 }
 
 // These functions select one value of a limit.
@@ -66,12 +64,13 @@ func (s *restartServer) below(own func(cluster.Limit) uint64, other *restartServ
 
 // orderRestart returns the steps that restart the servers that are due. PostgreSQL requires each standby's
 // limits, such as max_connections, to be at least as high as the primary's. That holds after every step, and at
-// the end each server runs with the limits of its own files.
+// the end each server runs with the limits of its own files. standbys has the best successor first.
 func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartStep, error) {
+	target := switchoverTarget(primary, standbys)
 	// A disconnected standby comes first, so that it can confirm commits while the others restart.
 	disconnected := slices.DeleteFunc(slices.Clone(standbys), func(s *restartServer) bool { return !s.disconnected })
 	standbys = append(disconnected, slices.DeleteFunc(slices.Clone(standbys), func(s *restartServer) bool { return s.disconnected })...)
-	if target := switchoverTarget(primary, standbys); primary.due && target != nil {
+	if primary.due && target != nil {
 		var steps []RestartStep
 		for _, s := range standbys {
 			if s.due {
@@ -82,14 +81,18 @@ func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartS
 	}
 	var before, after []RestartStep
 	for _, s := range standbys {
-		if i := s.below(configured, primary, configured); i >= 0 {
+		if i := s.below(configured, primary, configured); i >= 0 && (s.due || primary.due) {
 			return nil, conflict("%s is %d in the files of %s, but a standby needs at least the %d of the primary %s; make the change on every server",
 				s.Limits[i].Name, s.Limits[i].Configured, s.name, primary.Limits[i].Configured, primary.name)
 		}
 		step := RestartStep{Action: restartStandby, Node: s.name}
 		lowered, raised := s.below(configured, primary, running), s.below(running, primary, configured)
 		switch {
+		case !s.due && primary.due && raised >= 0:
+			return nil, conflict("the restart raises %s on %s, but a standby needs that value first; restart %s before it", s.Limits[raised].Name, primary.name, s.name)
 		case !s.due:
+		case !primary.due && lowered >= 0:
+			return nil, conflict("the restart lowers %s on %s, but the primary needs that value first; restart %s before it", s.Limits[lowered].Name, s.name, primary.name)
 		case lowered < 0:
 			before = append(before, step)
 		case raised < 0 && !(s.outdated && s.Overrides):
@@ -108,20 +111,37 @@ func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartS
 	return append(before, after...), nil
 }
 
-// switchoverTarget returns the standby with the highest priority that is at the primary's site, has its pending values
-// and logical slots, and that all other servers can follow after their restarts. It returns nil if there is none, or if
-// a standby has to wait for the primary to lower a limit.
+// switchoverTarget returns the first standby that is not passed over, and that all other servers can follow after their
+// restarts. It returns nil if there is none, or if a standby has to wait for the primary to lower a limit.
 func switchoverTarget(primary *restartServer, standbys []*restartServer) *restartServer {
 	if slices.ContainsFunc(standbys, func(s *restartServer) bool { return s.below(configured, primary, running) >= 0 }) {
 		return nil
 	}
 	all := append([]*restartServer{primary}, standbys...)
-	for _, target := range slices.SortedStableFunc(slices.Values(standbys), func(a, b *restartServer) int { return cmp.Compare(b.priority, a.priority) }) {
-		if target.priority > 0 && target.loses == "" && !target.differs && !target.remote && target.lacksPending(primary) == "" && !slices.ContainsFunc(all, func(s *restartServer) bool { return s.below(configured, target, configured) >= 0 }) {
+	for _, target := range standbys {
+		if target.passedOver == "" && !slices.ContainsFunc(all, func(s *restartServer) bool { return s.below(configured, target, configured) >= 0 }) {
 			return target
 		}
 	}
 	return nil
+}
+
+// whyPassedOver returns the reason why a restart does not promote s, or "". It can keep the primary instead, so it accepts
+// no drawback.
+func (s *restartServer) whyPassedOver(as planned.Standby, primary *restartServer) string {
+	switch lacks := s.lacksPending(primary); {
+	case as.Barred != "":
+		return as.Barred
+	case as.Remote:
+		return "it is at another site"
+	case lacks != "":
+		return "it is not known to have the new value of " + lacks
+	case as.Differs:
+		return "its host does not match the databases; see pgproxy status"
+	case len(as.LostSlots) > 0:
+		return "it has no ready copy of these logical slots: " + slotNames(as.LostSlots)
+	}
+	return ""
 }
 
 // lacksPending returns the name of a setting that waits for a restart on the primary, and that would have another

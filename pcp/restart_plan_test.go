@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
 // restartModel is a cluster that follows PostgreSQL's rule for the limits of standbys.
@@ -19,7 +20,7 @@ func randomRestartModel(r *rand.Rand) *restartModel {
 	m := &restartModel{uniform: r.IntN(3) > 0}
 	all, overrides := r.IntN(2) == 0, r.IntN(4) > 0
 	for i := range 1 + r.IntN(4) {
-		s := &restartServer{name: fmt.Sprint("h", i+1), priority: r.IntN(3), due: all}
+		s := &restartServer{name: fmt.Sprint("h", i+1), passedOver: []string{"priority 0", "", ""}[r.IntN(3)], due: all}
 		s.Overrides = overrides
 		for j := range 2 {
 			l := cluster.Limit{Name: fmt.Sprint("limit", j), Running: 1 + r.Uint64N(3), Configured: 1 + r.Uint64N(4)}
@@ -49,7 +50,7 @@ func (m *restartModel) apply(step RestartStep) error {
 	floor := slices.Clone(m.servers[0].Limits)
 	if step.Action == restartSwitchover {
 		i := find(step.To)
-		if m.servers[i].priority == 0 || m.servers[i].due {
+		if m.servers[i].passedOver != "" || m.servers[i].due {
 			return fmt.Errorf("%s must not be promoted", step.To)
 		}
 		m.servers[0], m.servers[i] = m.servers[i], m.servers[0]
@@ -107,12 +108,12 @@ func TestRestartOrder(t *testing.T) {
 	for seed := range uint64(20000) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		m := randomRestartModel(r)
-		primary, best, lowered := *m.servers[0], 0, false
+		primary, best, lowered := *m.servers[0], "", false
 		needless := make(map[string]bool)
 		for i, s := range m.servers {
 			needless[s.name] = !s.due
-			if i > 0 {
-				best = max(best, s.priority)
+			if i > 0 && best == "" && s.passedOver == "" {
+				best = s.name
 			}
 		}
 		for _, l := range primary.Limits {
@@ -131,8 +132,8 @@ func TestRestartOrder(t *testing.T) {
 				t.Fatalf("seed %d: %v: needless step: %v", seed, taken, step)
 			}
 		}
-		if now := m.servers[0]; m.uniform && primary.due && !lowered && best > 0 && (now.name == primary.name || now.priority != best) {
-			t.Fatalf("seed %d: %v: the primary is %s, but the highest priority was %d", seed, taken, now.name, best)
+		if now := m.servers[0]; m.uniform && primary.due && !lowered && best != "" && now.name != best {
+			t.Fatalf("seed %d: %v: the primary is %s, but the best standby was %s", seed, taken, now.name, best)
 		}
 	}
 	if len(seen) != 3 {
@@ -164,30 +165,39 @@ func TestLacksPending(t *testing.T) {
 	}
 }
 
-// TestRestartAvoidsHostThatDiffers checks that a rolling restart promotes no standby whose host does not match.
-func TestRestartAvoidsHostThatDiffers(t *testing.T) {
-	for differs, want := range map[bool]RestartStep{
-		false: {Action: restartSwitchover, Node: "h1", To: "h3"},
-		true:  {Action: restartPrimary, Node: "h1"},
-	} {
-		standbys := []*restartServer{{name: "h2", priority: 2, differs: true}, {name: "h3", priority: 1, differs: differs}}
-		got, err := orderRestart(&restartServer{name: "h1", priority: 1, due: true}, standbys)
-		if err != nil || !slices.Equal(got, []RestartStep{want}) {
-			t.Errorf("h3 differs too: %t; the steps are %v, %v; want %v", differs, got, err, want)
+// TestRestartPassesOver checks that a rolling restart promotes no standby with a drawback.
+func TestRestartPassesOver(t *testing.T) {
+	for _, as := range []planned.Standby{{Barred: "it is delayed"}, {Remote: true}, {Differs: true}, {LostSlots: make([]cluster.SlotCopies, 1)}} {
+		primary, h2 := &restartServer{name: "h1", due: true}, &restartServer{name: "h2"}
+		h2.passedOver = h2.whyPassedOver(as, primary)
+		for want, standbys := range map[RestartStep][]*restartServer{
+			{Action: restartSwitchover, Node: "h1", To: "h3"}: {h2, {name: "h3"}},
+			{Action: restartPrimary, Node: "h1"}:              {h2},
+		} {
+			if got, err := orderRestart(primary, standbys); err != nil || !slices.Equal(got, []RestartStep{want}) {
+				t.Errorf("h2 is %+v: the steps are %v, %v; want %v", as, got, err, want)
+			}
 		}
 	}
 }
 
-// TestRestartStaysAtTheSite checks that a rolling restart promotes no standby at another site.
-func TestRestartStaysAtTheSite(t *testing.T) {
-	for remote, want := range map[bool]RestartStep{
-		false: {Action: restartSwitchover, Node: "h1", To: "h3"},
-		true:  {Action: restartPrimary, Node: "h1"},
+// TestRestartOfOneServer checks that a server is not restarted alone if another one needs a changed limit first.
+func TestRestartOfOneServer(t *testing.T) {
+	for _, tt := range []struct {
+		configured uint64
+		node, want string
+	}{
+		{3, "h2", "[restart the standby h2] <nil>"},
+		{3, "h1", "[] the restart raises limit on h1, but a standby needs that value first; restart h2 before it"},
+		{1, "h1", "[restart the primary h1 in place, while writes wait] <nil>"},
+		{1, "h2", "[] the restart lowers limit on h2, but the primary needs that value first; restart h1 before it"},
 	} {
-		standbys := []*restartServer{{name: "h2", priority: 2, remote: true}, {name: "h3", priority: 1, remote: remote}}
-		got, err := orderRestart(&restartServer{name: "h1", priority: 1, due: true}, standbys)
-		if err != nil || !slices.Equal(got, []RestartStep{want}) {
-			t.Errorf("h3 is remote too: %t; the steps are %v, %v; want %v", remote, got, err, want)
+		server := func(name string) *restartServer {
+			check := cluster.RestartCheck{Overrides: true, Limits: []cluster.Limit{{Name: "limit", Running: 2, Configured: tt.configured}}}
+			return &restartServer{RestartCheck: check, name: name, due: name == tt.node, passedOver: "the primary is kept"}
+		}
+		if steps, err := orderRestart(server("h1"), []*restartServer{server("h2")}); fmt.Sprint(steps, err) != tt.want {
+			t.Errorf("%s with the limit %d: orderRestart = %v, %v; want %s", tt.node, tt.configured, steps, err, tt.want)
 		}
 	}
 }

@@ -161,6 +161,9 @@ type Deps struct {
 	// LogicalSlots returns the current logical slots of this host's server. If it is nil, the primary counts as
 	// having none.
 	LogicalSlots func(ctx context.Context) ([]cluster.SlotState, error)
+	// UnloggedTables names the unlogged tables of this host's server that have rows. If it is nil, the primary counts as
+	// having none.
+	UnloggedTables func(ctx context.Context) ([]string, error)
 	// Describe returns the current configuration of this member and its server. If it is nil, promote and restart
 	// compare nothing.
 	Describe func(ctx context.Context) cluster.HostConfiguration

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
 const (
@@ -259,7 +260,9 @@ func (run *upgradeRun) plan(ctx context.Context) (plan UpgradePlan, err error) {
 // checkCluster returns the servers for the plan, or the reason why the cluster cannot be upgraded now.
 func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err error) {
 	d := &run.s.deps
-	status, state := d.Status(ctx), d.Cluster.State()
+	status := d.Status(ctx)
+	v, noReports := d.view(ctx)
+	state, obstacle := v.State, v.Obstacle(planned.Change{Kind: planned.Upgrade})
 	strict := state.Guarantee != nil && state.Guarantee.Rule.Strict
 	switch {
 	case !state.FailsOver(d.Managed) || slices.ContainsFunc(state.Backends, func(b cluster.Backend) bool { return b.Agent == "" }):
@@ -272,10 +275,8 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 		return plan, conflict("an upgrade needs all members to run release 1.1.0 or later; see pgproxy watchdog")
 	case state.Format < cluster.Release120 && run.options.LinkStandby:
 		return plan, conflict("--link-standby needs all members to run release 1.2.0 or later; see pgproxy watchdog")
-	case whyBusy(state) != "":
-		return plan, conflict("%s", whyBusy(state))
-	case state.UpPrimary() == nil || state.Paused != nil || state.FailoverOff:
-		return plan, conflict("the primary must be up and not paused, and failover must be on; see pgproxy status")
+	case obstacle != "":
+		return plan, conflict("%s; see pgproxy status", obstacle)
 	case strict && !run.options.SuspendStrict:
 		return plan, conflict("failover.synchronous is strict, but no standby exists until one is rebuilt; --suspend-strict allows commits until then")
 	}
@@ -284,41 +285,32 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 			return plan, conflict("pgproxy status reports a problem: %s", strings.TrimPrefix(cmp.Or(p.Node, p.Member)+": "+p.Text, ": "))
 		}
 	}
-	plan = UpgradePlan{Rehearsal: run.options.Rehearsal, To: run.options.Version, Primary: state.Primary, Standbys: run.s.streamingStandbys(state)}
-	for _, b := range state.Backends {
-		if b.Name != state.Primary && !slices.Contains(plan.Standbys, b.Name) {
-			return plan, conflict("%s is not streaming from %s; see pgproxy health", b.Name, state.Primary)
-		}
-	}
-	reports, err := d.awaitReports(ctx)
-	if err == nil {
-		err = rankForRollback(plan.Standbys, state, reports)
+	plan = UpgradePlan{Rehearsal: run.options.Rehearsal, To: run.options.Version, Primary: state.Primary}
+	if err = noReports; err == nil {
+		plan.Standbys, err = rebuildOrder(v)
 	}
 	return plan, err
 }
 
-// rankForRollback moves the standby that a rollback should promote to the front. That one is also rebuilt first.
-func rankForRollback(standbys []string, state *cluster.State, reports cluster.Reports) error {
-	rank := func(name string) []int {
-		b := state.Backend(name)
-		if l := agentReport(reports, b.Agent, name); l == nil || l.Delayed || !b.Preference.Promotable() {
-			return nil
-		}
-		confirms, near := 0, 0
-		// With synchronous replication, only a standby that may confirm commits restores failover.
-		if state.Guarantee == nil || !b.Preference.Async {
-			confirms = 1
-		}
-		if state.SameSite(name, state.Primary) {
-			near = 1
-		}
-		return []int{confirms, near, b.Preference.Priority()}
+// rebuildOrder returns the standbys. The first is the one that a rollback promotes, and is rebuilt first.
+func rebuildOrder(v planned.View) ([]string, error) {
+	// With synchronous replication, only a standby that may confirm commits restores failover.
+	confirms := func(s planned.Standby) bool {
+		return v.State.Guarantee == nil || !v.State.Backend(s.Name).Preference.Async
 	}
-	slices.SortStableFunc(standbys, func(a, b string) int { return slices.Compare(rank(b), rank(a)) })
-	if rank(standbys[0]) == nil {
-		return conflict("a rollback needs a standby that may be promoted and is not delayed")
+	names := []string{cmp.Or(v.Successor(confirms), v.Successor(nil))}
+	for _, s := range v.Standbys() {
+		if !s.Streams {
+			return nil, conflict("%s is not streaming from %s; see pgproxy health", s.Name, v.State.Primary)
+		}
+		if s.Name != names[0] {
+			names = append(names, s.Name)
+		}
 	}
-	return nil
+	if names[0] == "" {
+		return nil, conflict("a rollback needs a standby that may be promoted and is not delayed")
+	}
+	return names, nil
 }
 
 // rehearse waits for the rehearsals on all hosts, and completes the plan with their results.

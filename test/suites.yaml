@@ -30,7 +30,7 @@ names:
     internal/halfopen internal/loginlog internal/osuser internal/pgaddr internal/unixsocket
   routing: lb internal/routing
   decisions: >-
-    failover failover/internal/plan internal/cluster internal/cause internal/takeover internal/timing watchdog/lease
+    failover failover/internal/plan internal/cluster internal/cause internal/planned internal/takeover internal/timing watchdog/lease
   members: >-
     cmd/pgproxy/internal/member watchdog watchdog/vip health internal/identity internal/outcome internal/pgprobe
     internal/hostnames internal/suspend
@@ -105,7 +105,7 @@ suites:
       - test: >-
           watchdog proxy/session proxy/pool proxy/internal/... configs/... failover failover/internal/plan watchdog/lease
           internal/archtest internal/cluster/... internal/hook internal/identity internal/invite internal/outcome
-          internal/patroni internal/pgwire internal/public internal/readiness internal/takeover internal/timing test/suites
+          internal/patroni internal/pgwire internal/planned internal/public internal/readiness internal/takeover internal/timing test/suites
         with: [short]
 
   - name: ci-computing

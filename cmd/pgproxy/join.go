@@ -101,8 +101,8 @@ disables the service. Clients that are connected to this host must reconnect. Ot
 no error, except that a switchover ends a transaction that outlasts hold.drain.
 
 The command refuses to remove the last host, or a host without which the members would have no
-majority or commits would wait for a synchronous standby forever. Its plan lists the logical
-replication slots that the switchover would lose; "pgproxy promote --help" says when it refuses.
+majority or commits would wait for a synchronous standby forever. Its plan lists the unlogged
+tables and logical slots that the switchover would lose; "pgproxy promote --help" says when it refuses.
 
 It never deletes the data directory. It renames it, so that the server does not start again and
 the host can join a cluster with a new token.

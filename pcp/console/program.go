@@ -158,7 +158,7 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 			cmd.Aliases = append(cmd.Aliases, word, pgpoolPrefix+word)
 		}
 		switch cmd.Name() {
-		case "adopt", "attach", "detach", "promote", "recover", "events":
+		case "adopt", "attach", "detach", "promote", "recover", "restart", "events":
 			cmd.ValidArgsFunction = c.completeNode
 		case "failover", "profile": // keep the default completion: on or off, and a file name
 		default:
@@ -181,7 +181,7 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 var foreignCommands = map[string]string{
 	"show": "separate commands, such as pools or sessions", "clients": "sessions", "servers": "nodes", "databases": "pools",
 	"stats": "pools", "lists": "pools", "wait": "pause --wait 30s", "enable": "failover on", "disable": "failover off",
-	"members": "watchdog", "leader": "status", "cluster": "status", "info": "status", "log": "events", "topology": "nodes", "restart": "detach NODE, pg_ctl restart, attach NODE", "reconnect": "kill SESSION",
+	"members": "watchdog", "leader": "status", "cluster": "status", "info": "status", "log": "events", "topology": "nodes", "reconnect": "kill SESSION",
 	"node_count": "nodes", "proc_count": "sessions", "pool_status": "check, which compares the file with the active configuration",
 	"invalidate_query_cache": "none, because there is no query cache", "log_rotate": "none, because the log goes to standard error",
 }

@@ -12,12 +12,13 @@ import (
 
 func (c *console) restartCommand() *cobra.Command {
 	var o pcp.RestartOptions
+	var cancel bool
 	cmd := &cobra.Command{
-		Use:   "restart",
-		Short: "Restart all PostgreSQL servers, one at a time",
-		Long: `Restart all PostgreSQL servers, for example to apply changed settings. The command checks the
-configuration files of all servers, shows its plan and asks for confirmation. It does not restart
-pgproxy itself.
+		Use:   "restart [NODE]",
+		Short: "Restart all PostgreSQL servers one at a time, or only one",
+		Long: `Restart all PostgreSQL servers, or only NODE, for example to apply changed settings. The command
+checks the configuration files of all servers, shows its plan and asks for confirmation. It does not
+restart pgproxy itself.
 
 The standbys are restarted one at a time. A switchover to the standby with the highest
 failover_priority then restarts the primary. The primary is restarted in place instead if no
@@ -26,14 +27,33 @@ a restart on the primary, or if a setting such as max_connections is lowered. Cl
 that like a switchover. The plan lists what a switchover would change for clients. Detached servers
 and servers without an agent are left out.
 
+A switchover empties the unlogged tables, and the plan names those that have rows. With
+--keep-primary, or if NODE is the primary, that server restarts in place and keeps them.
+
 The plan states the expected pause of writes, for which the primary runs checkpoints. The command
 changes nothing if that exceeds both hold.timeout and 30s, unless you use --accept-pause.
 
 The command stops at the first failure. After Ctrl-C or a lost connection, the cluster completes
-the current step. Run the command again within a day to continue with the remaining servers.`,
+the current step. Run the command again within a day to continue with the remaining servers,
+or give them up with --cancel.`,
 		Example: "  pgproxy restart --pending --dry-run",
-		Args:    exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		Args: func(cmd *cobra.Command, args []string) error {
+			return exactArgs(args[:min(len(args), 1)]...)(cmd, args)
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 1 {
+				if o.Node = args[0]; o.Node == "" {
+					return usage("NODE is empty")
+				}
+			}
+			if cancel && (o.Node != "" || o.Pending || o.KeepPrimary || c.dryRun) {
+				return usage("--cancel cannot be combined with NODE, --pending, --keep-primary or --dry-run")
+			}
+			if cancel {
+				return c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
+					return client.CancelRestart(ctx)
+				})(cmd, nil)
+			}
 			client, err := c.client()
 			if err != nil {
 				return err
@@ -43,6 +63,8 @@ the current step. Run the command again within a day to continue with the remain
 		},
 	}
 	cmd.Flags().BoolVar(&o.Pending, "pending", false, "restart only the servers on which a changed setting or a minor update waits for a restart")
+	cmd.Flags().BoolVar(&o.KeepPrimary, "keep-primary", false, "restart the primary in place instead of switching over, which keeps the rows of unlogged tables")
+	cmd.Flags().BoolVar(&cancel, "cancel", false, "end a running or interrupted restart after its current step")
 	cmd.Flags().BoolVar(&o.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
 	return c.withDryRun(c.confirmable(cmd))
 }
@@ -82,7 +104,7 @@ func (c *console) planAndRestart(ctx context.Context, client *pcp.Client, o pcp.
 		return c.printResult(sentence)
 	}
 	if ctx.Err() != nil || errors.Is(err, pcp.ErrInterrupted) {
-		return errors.New("interrupted: the cluster completes the current step; run pgproxy restart again to continue")
+		return errors.New("interrupted: the cluster completes the current step; run the command again to continue, or pgproxy restart --cancel")
 	}
 	return err
 }

@@ -1,10 +1,10 @@
 package member
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
@@ -168,9 +169,9 @@ func (m *member) serversAdvance(ctx context.Context) bool {
 // take over.
 func (m *member) shutdownSwitchover(ctx context.Context, s *cluster.State, members watchdog.Status) (c cluster.Command, err error) {
 	c = cluster.Command{Kind: cluster.KindBegin, At: time.Now(), Backend: m.ownBackend(), Operation: cluster.Switchover, Cause: &cause.Cause{Code: cause.HostShutdown}}.For(s)
-	switch {
-	case s.FailoverOff:
-		err = errors.New("failover is off")
+	switch why := (planned.View{State: s}).Obstacle(planned.Change{Kind: planned.Handover}); {
+	case why != "":
+		err = errors.New(why)
 	case s.OnDisk(c.Backend):
 		c.Target, err = diskPeer(s, c.Backend, members)
 	default:
@@ -212,38 +213,17 @@ func (m *member) chooseStandby(ctx context.Context, s *cluster.State, members wa
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errNoStandby, err)
 	}
-	observed := m.main.monitor.Observations()
-	ready := slices.DeleteFunc(slices.Clone(s.Backends), func(b cluster.Backend) bool {
-		r := reports[b.Agent]
-		return s.UpStandby(b.Name) == nil || b.Rebuild || !b.Preference.Promotable() || !observed[b.Name].Streaming ||
-			!connected(members, b.Agent) || r.Leaving || r.Fault != "" || r.Local == nil || r.Local.Delayed || r.Local.Storage != ""
-	})
-	sortStandbys(ready, s, reports, observed)
+	maps.DeleteFunc(reports, func(member string, _ cluster.Reported) bool { return !connected(members, member) })
 	slots, err := m.logicalSlots(ctx)
 	if err != nil {
 		return "", err
 	}
-	err = errNoStandby
-	for _, b := range ready {
-		lost := cluster.LostBy(cluster.Reports(reports).SlotCopies(s, slots), b.Name)
-		if len(lost) == 0 {
-			return b.Name, nil
-		}
-		err = fmt.Errorf("the logical slot %s would be lost, because %s has no ready copy", lost[0].Name, b.Name)
+	v := planned.View{State: s, Reports: reports, Observed: m.main.monitor.Observations(), Slots: cluster.Reports(reports).SlotCopies(s, slots)}
+	if name := v.Successor(func(s planned.Standby) bool { return len(s.LostSlots) == 0 }); name != "" {
+		return name, nil
 	}
-	return "", err
-}
-
-// sortStandbys puts the best standby first. A host that matches the databases counts most, then the primary's site,
-// then a short replay, then a high priority, and then little lag.
-func sortStandbys(all []cluster.Backend, s *cluster.State, reports cluster.Reports, observed map[string]cluster.Observation) {
-	near := map[string]int{s.PrimarySite(): 1}
-	replay := func(b cluster.Backend) time.Duration {
-		return cmp.Or(reports[b.Agent].Local, new(cluster.Local)).ReplayTime.Truncate(cluster.LongReplay)
+	if all := v.Standbys(); len(all) > 0 && all[0].Ready() {
+		return "", fmt.Errorf("the logical slot %s would be lost, because %s has no ready copy", all[0].LostSlots[0].Name, all[0].Name)
 	}
-	slices.SortStableFunc(all, func(a, b cluster.Backend) int {
-		return cmp.Or(cmp.Compare(reports[a.Agent].Local.Mismatches(), reports[b.Agent].Local.Mismatches()),
-			cmp.Compare(near[s.BackendSite(b.Name)], near[s.BackendSite(a.Name)]),
-			cmp.Compare(replay(a), replay(b)), cmp.Compare(b.Preference.Priority(), a.Preference.Priority()), cmp.Compare(observed[a.Name].LagBytes, observed[b.Name].LagBytes))
-	})
+	return "", errNoStandby
 }

@@ -24,7 +24,7 @@ const (
 	slotTimeout = 30 * time.Second
 )
 
-// withCluster calls do with the local member and its current view of the cluster, which lacks leaverView.failover.
+// withCluster calls do with the local member and its current view of the cluster, which lacks leaverView.failover and plan.
 func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, leaverView) error) error {
 	local, err := pcp.NewClient(pcp.Target{Socket: l.cfg.PCP.UnixSocket})
 	if err != nil {
@@ -44,11 +44,19 @@ func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, leaverVi
 	return do(local, d)
 }
 
+// complete adds the fields that leaverView.refusal needs.
+func (l *leaving) complete(ctx context.Context, local *pcp.Client, d *leaverView) (err error) {
+	if d.failover, err = failoverInEffect(ConfigFile); err == nil && d.cluster.Quorum {
+		d.plan, err = local.PlanLeave(ctx, d.backend)
+	}
+	return err
+}
+
 // clusterStep returns a step that acts on the cluster as it is when the step runs.
 func (l *leaving) clusterStep(title string, do func(context.Context, *pcp.Client, leaverView) error) Step {
 	return Step{Title: title, Do: func(ctx context.Context) error {
-		return l.withCluster(ctx, func(local *pcp.Client, d leaverView) (err error) {
-			if d.failover, err = failoverInEffect(ConfigFile); err != nil {
+		return l.withCluster(ctx, func(local *pcp.Client, d leaverView) error {
+			if err := l.complete(ctx, local, &d); err != nil {
 				return err
 			}
 			if err := d.refusal(); err != nil {
@@ -78,9 +86,13 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 	l.awaitOperation(ctx)
 	var d leaverView
 	var changes []string
+	var incomplete error
 	if err := l.withCluster(ctx, func(local *pcp.Client, now leaverView) error {
-		if d = now; d.server().Role == "primary" && d.successor() != "" {
-			changes, _ = local.PlanPromote(ctx, d.successor()) // the switchover itself names the slots too
+		if d = now; d.self() != nil {
+			incomplete = l.complete(ctx, local, &d)
+		}
+		if d.plan.Successor != "" {
+			changes, _ = local.PlanPromote(ctx, d.plan.Successor) // the switchover itself names the slots too
 		}
 		return nil
 	}); err != nil {
@@ -88,9 +100,8 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 	}
 	plan := Plan{Heading: d.member + " will leave the cluster."}
 	if d.self() != nil {
-		var err error
-		if d.failover, err = failoverInEffect(ConfigFile); err != nil {
-			return plan, err
+		if incomplete != nil {
+			return plan, incomplete
 		}
 		if err := d.refusal(); err != nil && !d.cluster.Quorum {
 			return plan, fmt.Errorf("%w\n%s", err, advice)
@@ -100,6 +111,9 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 		plan.Add(l.handOverSteps(d)...)
 		if len(d.otherMembers()) == 2 {
 			plan.Heading += " Two members will remain, so the loss of one can stop writes (watchdog.two_hosts: " + l.cfg.Watchdog.TwoHosts + "; see two-hosts.md)."
+		}
+		if d.removesLastStandby() {
+			plan.Heading += "\nWarning: no standby will remain, so the cluster has only one copy of the data, and no failover."
 		}
 		if d.lastAtSite() && len(d.self().VIP) > 0 {
 			plan.Heading += "\nWarning: no other host at the site " + d.self().Site + " can hold " + strings.Join(d.self().VIP, " and ") + ", so clients need another address unless another site lists it."
@@ -138,7 +152,7 @@ func (l *leaving) awaitOperation(ctx context.Context) {
 // handOverSteps returns the steps that pass this host's duties to others, and remove its member.
 func (l *leaving) handOverSteps(d leaverView) (steps []Step) {
 	if d.server().Role == "primary" {
-		steps = append(steps, l.clusterStep("Switch over to "+d.successor(), l.switchAway))
+		steps = append(steps, l.clusterStep("Switch over to "+d.plan.Successor, l.switchAway))
 	}
 	if !d.self().Witness && len(l.cfg.VIP) > 0 {
 		steps = append(steps, l.clusterStep("Move the virtual IPs that this host holds to another member", moveAddresses))
@@ -153,7 +167,7 @@ func (l *leaving) switchAway(ctx context.Context, local *pcp.Client, d leaverVie
 	if d.server().Role != "primary" {
 		return nil
 	}
-	_, err := local.Switchover(ctx, d.successor(), pcp.SwitchoverOptions{LoseSlots: l.LoseSlots, AcceptPause: l.AcceptPause}, l.showEvent)
+	_, err := local.Switchover(ctx, d.plan.Successor, pcp.SwitchoverOptions{LoseSlots: l.LoseSlots, AcceptPause: l.AcceptPause}, l.showEvent)
 	return err
 }
 
@@ -171,7 +185,7 @@ func (l *leaving) showEvent(e pcp.Event) error {
 // addPause adds the expected pause of the switchover to the plan, or returns an error if it is too long.
 func (l *leaving) addPause(ctx context.Context, plan *Plan) error {
 	return l.withCluster(ctx, func(local *pcp.Client, d leaverView) error {
-		pause, err := local.PrepareSwitchover(ctx, d.successor(), l.AcceptPause, l.showEvent)
+		pause, err := local.PrepareSwitchover(ctx, d.plan.Successor, l.AcceptPause, l.showEvent)
 		plan.Heading += "\nFor the switchover, " + pause + "."
 		return err
 	})

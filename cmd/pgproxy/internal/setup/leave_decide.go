@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -18,6 +17,7 @@ type leaverView struct {
 	cluster  pcp.Watchdog
 	nodes    []pcp.Node
 	failover failover.Config
+	plan     pcp.LeavePlan // zero without a majority
 }
 
 func isConnected(m pcp.Member) bool { return m.State == "leader" || m.State == "follower" }
@@ -86,30 +86,22 @@ func (d leaverView) refusal() error {
 		return errors.New("this member is not connected to a majority of the members; see pgproxy status")
 	case 2*len(lost) >= len(others):
 		return fmt.Errorf("the remaining members would have no majority without %s; start the missing members, or remove them with pgproxy watchdog remove", strings.Join(lost, " and "))
-	case d.cluster.Operation != nil:
-		return fmt.Errorf("a %s is in progress; repeat the command when it has ended", d.cluster.Operation.Kind)
+	case d.plan.Obstacle != "":
+		return errors.New(d.plan.Obstacle + "; nothing was changed")
 	case d.server().Name == "":
 		return nil
 	case !slices.ContainsFunc(d.nodes, func(n pcp.Node) bool { return n.Role == "primary" && n.Status == "up" }):
 		return errors.New("the cluster has no running primary, and this host's server may have the latest commits; see pgproxy status")
-	case d.server().Role == "primary" && d.successor() == "":
-		return errors.New("this host has the primary, and no streaming standby with a failover_priority above 0 can replace it; see pgproxy nodes")
+	case d.server().Role == "primary" && !slices.ContainsFunc(d.nodes, func(n pcp.Node) bool { return n.Name == d.plan.Successor }):
+		return errors.New("this host has the primary, and no standby can replace it that streams, is not delayed, and has a failover_priority above 0; see pgproxy nodes")
 	}
 	return d.synchronousRefusal()
 }
 
-// successor returns the standby that should replace the primary, or "" if there is none. It prefers the same site,
-// then the highest failover_priority, and then a synchronous standby.
-func (d leaverView) successor() string {
-	fit := slices.DeleteFunc(d.otherServers(), func(n pcp.Node) bool { return !isStreaming(n) || priorityOf(n) == 0 })
-	if len(fit) == 0 {
-		return ""
-	}
-	rank, site := map[bool]int{true: 1}, d.server().Site
-	return slices.MaxFunc(fit, func(a, b pcp.Node) int {
-		return cmp.Or(cmp.Compare(rank[a.Site == site], rank[b.Site == site]), cmp.Compare(priorityOf(a), priorityOf(b)),
-			cmp.Compare(rank[isSynchronous(a)], rank[isSynchronous(b)]))
-	}).Name
+// removesLastStandby reports whether only one server is in use after this host has left.
+func (d leaverView) removesLastStandby() bool {
+	remaining := slices.DeleteFunc(d.otherServers(), func(n pcp.Node) bool { return n.Status != "up" })
+	return d.server().Name != "" && len(remaining) == 1
 }
 
 // synchronousRefusal returns an error if commits would wait forever without this host's server.
@@ -118,10 +110,9 @@ func (d leaverView) synchronousRefusal() error {
 	own := d.server()
 	primary := d.nodes[slices.IndexFunc(d.nodes, func(n pcp.Node) bool { return n.Role == "primary" })]
 	if own.Role == "primary" {
-		successor := d.successor()
-		own = standbys[slices.IndexFunc(standbys, func(n pcp.Node) bool { return n.Name == successor })]
-		primary = own
-		standbys = slices.DeleteFunc(standbys, func(n pcp.Node) bool { return n.Name == successor })
+		isSuccessor := func(n pcp.Node) bool { return n.Name == d.plan.Successor }
+		own = d.nodes[slices.IndexFunc(d.nodes, isSuccessor)]
+		primary, standbys = own, slices.DeleteFunc(standbys, isSuccessor)
 	}
 	rule := d.failover.Rule()
 	if rule == nil {

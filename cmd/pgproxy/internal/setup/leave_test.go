@@ -24,8 +24,6 @@ func leaverViewOf(hosts string, synchronous failover.Synchronous) leaverView {
 			m.State, n.Status = "lost", "down"
 		case is("never"):
 			n.FailoverPriority = new(0)
-		case is("preferred"):
-			n.FailoverPriority = new(5)
 		case is("async"):
 			n.Synchronous = new(false)
 		case is("sync"), is("potential"):
@@ -34,6 +32,9 @@ func leaverViewOf(hosts string, synchronous failover.Synchronous) leaverView {
 		d.cluster.Members = append(d.cluster.Members, m)
 		if !m.Witness {
 			d.nodes = append(d.nodes, n)
+		}
+		if !m.Witness && isStreaming(n) && !is("never") && d.plan.Successor == "" && d.server().Role == "primary" {
+			d.plan.Successor = host
 		}
 		if i == 0 {
 			if d.member = host; !m.Witness {
@@ -85,13 +86,10 @@ func TestLeaveKeepsARemoteStandby(t *testing.T) {
 	}
 }
 
-func TestLeaveSuccessor(t *testing.T) {
-	for hosts, want := range map[string]string{
-		"primary never lost a b": "a", "primary a sync": "sync", "primary sync preferred": "preferred",
-		"primary@e preferred@w a@e": "a@e", "primary@e never@e a@w": "a@w",
-	} {
-		if got := leaverViewOf(hosts, failover.SynchronousOn).successor(); got != want {
-			t.Errorf("%s: the successor is %q, want %q", hosts, got, want)
+func TestLeaveRemovesLastStandby(t *testing.T) {
+	for hosts, want := range map[string]bool{"a primary witness": true, "primary a lost": true, "a primary b": false, "witness primary": false} {
+		if got := leaverViewOf(hosts, failover.SynchronousOn).removesLastStandby(); got != want {
+			t.Errorf("%s: removesLastStandby() = %t, want %t", hosts, got, want)
 		}
 	}
 }

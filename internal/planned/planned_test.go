@@ -1,0 +1,119 @@
+package planned
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"text/tabwriter"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// viewOf returns a healthy cluster with the primary h1 and the given standbys.
+func viewOf(standbys ...string) View {
+	v := View{Now: time.Unix(1e9, 0), State: &cluster.State{Format: cluster.Format, Epoch: 9, Primary: "h1"}, Reports: cluster.Reports{}, Observed: map[string]cluster.Observation{}}
+	for _, name := range append([]string{"h1"}, standbys...) {
+		b, l := cluster.Backend{Name: name, Agent: name, Status: cluster.StatusUp, Role: cluster.RoleStandby}, &cluster.Local{Backend: name, Server: cluster.ServerStandby}
+		if name == "h1" {
+			b.Role, l.Server = cluster.RolePrimary, cluster.ServerPrimary
+		}
+		v.State.Backends = append(v.State.Backends, b)
+		v.Reports[name] = cluster.Reported{At: v.Now, Report: cluster.Report{Member: name, Epoch: 9, Local: l}}
+		v.Observed[name] = cluster.Observation{Ready: true, Streaming: name != "h1"}
+	}
+	return v
+}
+
+func TestStandbys(t *testing.T) {
+	want := []string{"preferred", "plain", "lags-bytes", "lags-an-hour", "replays", "remote", "loses-slot", "differs", "delayed", "never", "full", "stopped", "silent"}
+	// The best standbys come last in the list of backends, and only the barred ones are in order.
+	listed := slices.Clone(want)
+	slices.Reverse(listed[:8])
+	v := viewOf(listed...)
+	v.State.Sites = map[string]string{"h1": "east"}
+	for _, name := range want {
+		v.State.Sites[name] = "east"
+		v.State.Backend(name).Preference.Rank = 5
+	}
+	v.State.Backend("plain").Preference.Rank = 0
+	v.Observed["preferred"] = cluster.Observation{Ready: true, Streaming: true, LagBytes: 1 << 20, LagSeconds: 2}
+	v.Observed["lags-bytes"] = cluster.Observation{Ready: true, Streaming: true, LagBytes: 1 << 30}
+	v.Observed["lags-an-hour"] = cluster.Observation{Ready: true, Streaming: true, LagSeconds: 3600}
+	v.agent("replays").ReplayTime = time.Minute
+	v.State.Sites["remote"] = "west"
+	v.Slots = []cluster.SlotCopies{{Ready: slices.DeleteFunc(slices.Clone(want), func(name string) bool { return name == "loses-slot" })}}
+	v.agent("differs").MissingExtensions = []string{"postgis"}
+	v.agent("delayed").Delayed = true
+	v.State.Backend("never").Preference.Rank = -1
+	v.agent("full").Storage = "the disk is full"
+	v.Observed["stopped"] = cluster.Observation{}
+	delete(v.Reports, "silent")
+
+	var ready, others []string
+	for _, s := range v.Standbys() {
+		if s.Ready() && others == nil {
+			ready = append(ready, s.Name)
+		} else {
+			others = append(others, s.Name)
+		}
+	}
+	if !slices.Equal(ready, want[:8]) || len(others) != len(want[8:]) {
+		t.Errorf("the ready standbys are %q, followed by %q; want %q and %q", ready, others, want[:8], want[8:])
+	}
+	if got := v.Successor(func(s Standby) bool { return slices.Contains(want[8:], s.Name) }); got != "" {
+		t.Errorf("Successor() among the unfit standbys = %q, want none", got)
+	}
+}
+
+const wantMatrix = `
+                        promote  rescue  handover  leave  restart  automatic  upgrade  recover
+nothing                 .        .       .         .      .        .          .        .
+failover                no       no      no        no     no       no         no       .
+switchover              no       no      no        no     no       no         no       .
+upgrade                 no       no      no        no     no       no         no       .
+restore                 no       no      no        no     no       no         no       no
+restart of a standby    no       .       .         no     no       no         no       .
+rebuild                 .        .       .         .      .        no         no       .
+failover off            .        .       no        .      .        no         no       .
+pause                   .        .       .         .      .        no         no       .
+primary down            .        .       .         .      no       no         no       .
+`
+
+// TestMatrix prints which change may begin in which situation.
+func TestMatrix(t *testing.T) {
+	operation := func(k cluster.OperationKind) func(View) {
+		return func(v View) { v.State.Operation = &cluster.Operation{Kind: k} }
+	}
+	var text strings.Builder
+	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	fmt.Fprintf(w, "\n%22s\tpromote\trescue\thandover\tleave\trestart\tautomatic\tupgrade\trecover\n", "")
+	for _, row := range []struct {
+		name    string
+		arrange func(View)
+	}{
+		{"nothing", func(View) {}},
+		{"failover", operation(cluster.Failover)},
+		{"switchover", operation(cluster.Switchover)},
+		{"upgrade", operation(cluster.MajorUpgrade)},
+		{"restore", func(v View) { v.State.Restore = &cluster.Restore{} }},
+		{"restart of a standby", func(v View) { v.State.Restart = &cluster.Restart{Standby: "h3", Updated: "h3"} }},
+		{"rebuild", func(v View) { v.State.Backend("h3").Recovery = &cluster.Recovery{} }},
+		{"failover off", func(v View) { v.State.FailoverOff = true }},
+		{"pause", func(v View) { v.State.Paused = &cluster.Pause{} }},
+		{"primary down", func(v View) { v.State.Backend("h1").Status = cluster.StatusDown }},
+	} {
+		v := viewOf("h2", "h3")
+		row.arrange(v)
+		fmt.Fprint(w, row.name)
+		for k := Switchover; k <= Rebuild; k++ {
+			fmt.Fprint(w, "\t", map[bool]string{true: ".", false: "no"}[v.Obstacle(Change{Kind: k}) == ""])
+		}
+		fmt.Fprintln(w)
+	}
+	if err := w.Flush(); err != nil || text.String() != wantMatrix {
+		t.Fatalf("the matrix is%s%v\nwant%s", &text, err, wantMatrix)
+	}
+	t.Log(&text)
+}
