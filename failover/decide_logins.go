@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
 // switchoverPause is the time from the end of an operation to a switchover that the leader begins. It keeps a
@@ -72,39 +73,32 @@ func (p *pass) acceptsLogins(b *cluster.Backend, l *cluster.Local) bool {
 	return l.NewLogin == pgerrcode.SuccessfulCompletion && !slices.ContainsFunc(p.views[b.Name].probes, refused)
 }
 
-// canTakeOverAtOnce reports whether b is a healthy standby that keeps up with the primary. l may be nil.
-func (p *pass) canTakeOverAtOnce(b *cluster.Backend, l *cluster.Local) bool {
-	if p.state.UpStandby(b.Name) == nil || !p.mayPromote(b) {
-		return false
-	}
-	seen, ready := p.readyObservation(b)
-	healthy := ready && !p.unfitAsPrimary(b, l) && p.memberError(b.Name) == ""
-	keepsUp := seen.Streaming && seen.LagBytes <= maxLag && !l.Delayed
-	return healthy && keepsUp
+// canTakeOverAtOnce reports whether a ready standby keeps up with the primary, and is reachable and accepts logins.
+func (p *pass) canTakeOverAtOnce(s planned.Standby) bool {
+	b := p.state.Backend(s.Name)
+	l := p.agentReport(b)
+	seen, _ := p.readyObservation(b)
+	return p.mayPromote(b) && !p.unfitAsPrimary(b, l) && seen.LagBytes <= maxLag && p.acceptsLogins(b, l)
 }
 
 // admittingStandby returns the best standby that accepts logins and could take over from old at once, or the reason
 // why there must be no switchover.
 func (p *pass) admittingStandby(old *cluster.Backend) (string, *cause.Cause) {
-	if p.state.FailoverOff {
-		return "", cause.Quote("failover is off")
+	reports := p.presentReports()
+	v := planned.View{
+		Now: p.in.Now, State: &p.state, Reports: reports, Observed: make(map[string]cluster.Observation), Slots: reports.SlotCopies(&p.state, reports.PrimarySlots(&p.state)),
+	}
+	if why := v.Obstacle(planned.Change{Kind: planned.Handover}); why != "" {
+		return "", cause.Quote(why)
 	}
 	if c := p.repeatedFailover(); c != nil {
 		return "", repeatRefusal(c, old, "promote NODE")
 	}
-	var all []candidate
 	for i := range p.state.Backends {
-		b := &p.state.Backends[i]
-		l := p.agentReport(b)
-		if !p.canTakeOverAtOnce(b, l) || !p.acceptsLogins(b, l) {
-			continue
-		}
-		all = append(all, candidate{
-			name: b.Name, order: i, preference: b.Preference, copies: p.readyCopies(l), mismatches: p.drawbacks(b), near: p.state.SameSite(b.Name, old.Name),
-		})
+		v.Observed[p.state.Backends[i].Name], _ = p.readyObservation(&p.state.Backends[i])
 	}
-	if len(all) == 0 {
-		return "", &cause.Cause{Code: cause.NoStandbyAdmits}
+	if name := v.Successor(p.canTakeOverAtOnce); name != "" {
+		return name, nil
 	}
-	return slices.MaxFunc(all, compareCandidates).name, nil
+	return "", &cause.Cause{Code: cause.NoStandbyAdmits}
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
 // restartUpdatedServers begins the next restart after a minor update, with a step of pgproxy restart. A failed attempt
@@ -16,7 +17,7 @@ func restartUpdatedServers(p *pass) {
 		return
 	}
 	reports, why := p.presentReports(), &cause.Cause{Code: cause.Updated}
-	switch next := reports.PlanUpdate(&p.state, p.in.Now).Next; next {
+	switch next := (planned.View{Now: p.in.Now, State: &p.state, Reports: reports}).PlanUpdate().Next; next {
 	case "":
 		if r.AfterUpdate() && reports.UpdateTookEffect(&p.state) {
 			p.propose(cluster.Command{Kind: cluster.KindRestart, Off: true})

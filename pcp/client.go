@@ -133,6 +133,8 @@ type SwitchoverOptions struct {
 	LoseSlots bool          // do not wait for ready copies of the protected logical slots, and never refuse without them
 	// AcceptPause allows an expected pause of writes that exceeds both hold.timeout and 30 s.
 	AcceptPause bool
+	// AcceptDefects proceeds although a server could not follow the new primary or start again.
+	AcceptDefects bool
 	// AcceptLoss replaces a lost primary, as Client.AcceptLoss does. Together with HostOff it is Client.Downgrade.
 	AcceptLoss, HostOff bool
 	DryRun              bool // stop after the checks and the estimate of the pause, without waiting for transactions
@@ -142,7 +144,7 @@ type SwitchoverOptions struct {
 func (c *Client) Switchover(ctx context.Context, node string, o SwitchoverOptions, fn func(Event) error) (string, error) {
 	return stream(ctx, c, http.MethodPost, "promote", nodeRequest{
 		Node: node, Wait: o.Wait.Seconds(), LoseSlots: o.LoseSlots, AcceptPause: o.AcceptPause, AcceptLoss: o.AcceptLoss, HostOff: o.HostOff,
-		DryRun: o.DryRun, IfNeeded: c.ifNeeded,
+		AcceptDefects: o.AcceptDefects, DryRun: o.DryRun, IfNeeded: c.ifNeeded,
 	}, fn)
 }
 
@@ -265,7 +267,7 @@ const unknownField = "the request is malformed: json: unknown field "
 // laterOptions maps the quoted names of such fields to their options.
 var laterOptions = map[string]string{
 	`"wait_seconds"`: "--wait", `"lose_slots"`: "--lose-slots", `"accept_pause"`: "--accept-pause", `"host_off"`: "--host-is-off",
-	`"if_needed"`: "--if-needed", `"dry_run"`: "--dry-run", `"node"`: "the restart of one server", `"keep_primary"`: "--keep-primary",
+	`"accept_defects"`: "--accept-defects", `"if_needed"`: "--if-needed", `"dry_run"`: "--dry-run", `"node"`: "the restart of one server", `"keep_primary"`: "--keep-primary",
 }
 
 // unknownRequestError means that a member of an earlier release does not have a request. It stands for HTTP status

@@ -42,6 +42,8 @@ type nodeRequest struct {
 	LoseSlots bool `json:"lose_slots,omitempty"`
 	// AcceptPause lets promote switch over however long writes would wait.
 	AcceptPause bool `json:"accept_pause,omitempty"`
+	// AcceptDefects lets promote switch over although a server could not follow or start again.
+	AcceptDefects bool `json:"accept_defects,omitempty"`
 	// For is the planned duration of a detach, in seconds.
 	For float64 `json:"for_seconds,omitempty"`
 	// IfNeeded lets attach, detach and promote succeed if the server is already in the requested state.
@@ -95,8 +97,8 @@ func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
 	if o.LoseSlots && r.verb != "promote" {
 		return o, httpErrorf(http.StatusBadRequest, "lose_slots is only valid for promote")
 	}
-	if o.AcceptPause && r.verb != "promote" && r.verb != "promote/prepare" {
-		return o, httpErrorf(http.StatusBadRequest, "accept_pause is only valid for promote")
+	if (o.AcceptPause || o.AcceptDefects) && r.verb != "promote" && r.verb != "promote/prepare" {
+		return o, httpErrorf(http.StatusBadRequest, "accept_pause and accept_defects are only valid for promote")
 	}
 	if o.For != 0 && r.verb != "detach" {
 		return o, httpErrorf(http.StatusBadRequest, "for_seconds is only valid for detach")

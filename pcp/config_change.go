@@ -22,9 +22,10 @@ import (
 // leaves anything behind, so the command may be interrupted at any time.
 
 const (
-	// checkSharedVerb and trySharedVerb are the forwarded requests for SharedDeps.Check and SharedDeps.Try.
+	// These are the forwarded requests for SharedDeps.Check, Try and Parse.
 	checkSharedVerb = "check-shared"
 	trySharedVerb   = "try-shared"
+	parseSharedVerb = "parse-shared"
 	// sharedStepTimeout limits each step. It is below responseTimeout, which limits the client's wait for the first.
 	sharedStepTimeout = 12 * time.Second
 )
@@ -41,6 +42,8 @@ type SharedDeps struct {
 	Check func(ctx context.Context, doc *cluster.Shared) (warnings []string, err error)
 	// Try returns an error if this host's server rejects the settings of doc, or logins with them.
 	Try func(ctx context.Context, doc *cluster.Shared) error
+	// Parse replaces Try in a dry run. It does not touch the server. It may be nil.
+	Parse func(ctx context.Context, doc *cluster.Shared) error
 }
 
 // ConfigChange is a change of the shared configuration. It has either Document, or Set and Unset.
@@ -52,7 +55,7 @@ type ConfigChange struct {
 	Revision *uint64 `json:"revision,omitempty"`
 	// IfNeeded skips the keys in Unset that are not shared. Client.IfNeeded sets it too.
 	IfNeeded bool `json:"if_needed,omitempty"`
-	// DryRun stops after the members' checks. No server tries the settings, because that applies them for a moment.
+	// DryRun stops after the checks. PostgreSQL only parses the settings, because trying them applies them for a moment.
 	DryRun bool `json:"dry_run,omitempty"`
 }
 
@@ -106,11 +109,12 @@ func (s *Server) changeConfig(ctx context.Context, r *request) error {
 	if err := s.checkEverywhere(ctx, r, next); err != nil {
 		return conflict("%v; nothing was changed", err)
 	}
-	if o.DryRun {
-		return r.out.endDryRun("this would change %s", strings.Join(next.Changed, ", "))
-	}
+	r.dryRun = o.DryRun
 	if err := s.trySettings(ctx, r, next, reports); err != nil {
 		return conflict("%v; nothing was changed", err)
+	}
+	if o.DryRun {
+		return r.out.endDryRun("this would change %s", strings.Join(next.Changed, ", "))
 	}
 	if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindShare, Shared: next}); err != nil {
 		if _, refused := errors.AsType[*httpError](err); !refused {
@@ -190,15 +194,18 @@ type sharedVerdict struct {
 	Error    string   `json:"error,omitempty"`
 }
 
-// judgeShared handles checkSharedVerb and trySharedVerb.
+// judgeShared handles checkSharedVerb, trySharedVerb and parseSharedVerb.
 func (d *Deps) judgeShared(ctx context.Context, verb string, doc *cluster.Shared) (v sharedVerdict) {
 	ctx, cancel := context.WithTimeout(ctx, sharedStepTimeout)
 	defer cancel()
 	var err error
-	if verb == trySharedVerb {
-		err = d.Shared.Try(ctx, doc)
-	} else {
+	switch {
+	case verb == checkSharedVerb:
 		v.Warnings, err = d.Shared.Check(ctx, doc)
+	case verb == trySharedVerb:
+		err = d.Shared.Try(ctx, doc)
+	case d.Shared.Parse != nil:
+		err = d.Shared.Parse(ctx, doc)
 	}
 	if err != nil {
 		v.Error = Brief(oneError(err))
@@ -302,7 +309,11 @@ func (s *Server) trySettings(ctx context.Context, r *request, doc *cluster.Share
 	if err := r.out.keepAlive(); err != nil {
 		return err
 	}
-	if v := s.deps.askShared(ctx, b.Agent, trySharedVerb, doc); v.Error != "" {
+	verb := trySharedVerb
+	if r.dryRun {
+		verb = parseSharedVerb
+	}
+	if v := s.deps.askShared(ctx, b.Agent, verb, doc); v.Error != "" {
 		return fmt.Errorf("%s (on %s)", v.Error, b.Name)
 	}
 	return r.out.keepAlive()

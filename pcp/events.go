@@ -116,7 +116,7 @@ type Change struct {
 	NoWrites float64   `json:"no_writes_seconds"` // duration of the write outage in seconds
 	Lost     *Loss     `json:"lost"`              // data that To did not receive; null if that cannot be determined
 	Unknown  string    `json:"unknown,omitempty"` // why Lost is null
-	// EmptiedUnlogged is true if the rollback of an upgrade has emptied the unlogged tables. Lost does not count their rows.
+	// EmptiedUnlogged is true if a switchover or the rollback of an upgrade has emptied unlogged tables. Lost does not count their rows.
 	EmptiedUnlogged bool `json:"emptied_unlogged,omitempty"`
 }
 

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -132,6 +133,39 @@ func (a *response) setAbsentHeader(absent map[string]string) error {
 	return nil
 }
 
+// askAgent returns the result of local on the given member, to which it forwards verb if that is another one.
+func askAgent[T any](ctx context.Context, d *Deps, member, verb string, local func(context.Context) (T, error), limit time.Duration) (result T, err error) {
+	if local == nil {
+		return result, errOldRelease
+	}
+	if member != d.Member {
+		limit += time.Second
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	if member == d.Member {
+		return local(ctx)
+	}
+	if err = d.callMember(ctx, member, verb, nil, &result); isUnknownRequest(err) {
+		err = errOldRelease
+	}
+	return result, err
+}
+
+// answerWith handles a request that askAgent has forwarded. local may be nil.
+func answerWith[T any](verb string, local func(context.Context) (T, error), limit time.Duration) (json.RawMessage, error) {
+	if local == nil {
+		return nil, unknownVerb(verb)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	result, err := local(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(result)
+}
+
 // Answer handles an operator request that another member has forwarded. The result covers only this member.
 func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, error) {
 	var answer any
@@ -155,13 +189,7 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 			deps.DrainAddress(context.Background(), address)
 		}
 	case checkRestartVerb:
-		ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
-		defer cancel()
-		check, err := deps.CheckRestart(ctx)
-		if err != nil {
-			return nil, err
-		}
-		answer = check
+		return answerWith(verb, deps.CheckRestart, commandTimeout)
 	case rehearseVerb:
 		var request cluster.UpgradeRequest
 		if err := json.Unmarshal(payload, &request); err != nil {
@@ -174,31 +202,23 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 		}
 		answer = deps.checkpoints(context.Background())
 	case slotsVerb:
-		if deps.LogicalSlots == nil {
-			return nil, unknownVerb(verb)
-		}
-		ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
-		defer cancel()
-		slots, err := deps.LogicalSlots(ctx)
-		if err != nil {
-			return nil, err
-		}
-		answer = slots
+		return answerWith(verb, deps.LogicalSlots, reportTimeout)
 	case unloggedVerb:
-		if deps.UnloggedTables == nil {
-			return nil, unknownVerb(verb)
+		return answerWith(verb, deps.UnloggedTables, unloggedTimeout)
+	case defectsVerb:
+		return answerWith(verb, deps.Defects, defectsTimeout)
+	case describeRestartVerb:
+		return answerWith(verb, deps.DescribeRestart, commandTimeout)
+	case reinstalledVerb:
+		if deps.Reinstalled != nil {
+			answer = deps.Reinstalled()
 		}
-		names, err := deps.unloggedTables(context.Background())
-		if err != nil {
-			return nil, err
-		}
-		answer = names
 	case describeVerb:
 		if deps.Describe == nil {
 			return nil, unknownVerb(verb)
 		}
 		answer, _ = deps.DescribeMember(context.Background(), deps.Member) // only a request to another member can fail
-	case checkSharedVerb, trySharedVerb:
+	case checkSharedVerb, trySharedVerb, parseSharedVerb:
 		verdict, err := deps.answerShared(verb, payload)
 		if err != nil {
 			return nil, err

@@ -248,7 +248,7 @@ func (s *Server) preparePromote(ctx context.Context, r *request) error {
 	if s.recoveringPrimary(ctx) != nil {
 		return r.out.endUnchanged("the primary is in crash recovery, and will be stopped")
 	}
-	if err := s.checkPromote(ctx, o.Node); err != nil {
+	if err := s.checkPromote(ctx, o); err != nil {
 		return err
 	}
 	expected, err := s.prepareSwitchover(ctx, r, o)
@@ -264,7 +264,12 @@ func (s *Server) preparePromote(ctx context.Context, r *request) error {
 // PrepareSwitchover runs checkpoints and lets node catch up, and returns a sentence with the expected pause of a switchover.
 // It fails if Switchover would refuse that pause. A member of an earlier release does nothing, and the sentence says so.
 func (c *Client) PrepareSwitchover(ctx context.Context, node string, acceptPause bool, fn func(Event) error) (string, error) {
-	sentence, err := stream(ctx, c, http.MethodPost, "promote/prepare", nodeRequest{Node: node, AcceptPause: acceptPause}, fn)
+	return c.PrepareSwitchoverWith(ctx, node, SwitchoverOptions{AcceptPause: acceptPause}, fn)
+}
+
+// PrepareSwitchoverWith is like PrepareSwitchover, with the options of the switchover.
+func (c *Client) PrepareSwitchoverWith(ctx context.Context, node string, o SwitchoverOptions, fn func(Event) error) (string, error) {
+	sentence, err := stream(ctx, c, http.MethodPost, "promote/prepare", nodeRequest{Node: node, AcceptPause: o.AcceptPause, AcceptDefects: o.AcceptDefects}, fn)
 	if isUnknownRequest(err) {
 		return "this member runs an earlier release that cannot estimate the pause of writes", nil
 	}

@@ -58,7 +58,7 @@ func (s *Server) changePrimary(ctx context.Context, r *request, o nodeRequest) e
 	if o.AcceptLoss {
 		return s.acceptLoss(ctx, r, o.Node, o.HostOff)
 	}
-	if err := s.checkPromote(ctx, o.Node); err != nil {
+	if err := s.checkPromote(ctx, o); err != nil {
 		return err
 	}
 	if err := s.sendChanges(ctx, r, o.Node); err != nil {
@@ -103,7 +103,7 @@ func (s *Server) changePrimary(ctx context.Context, r *request, o nodeRequest) e
 	state := s.deps.Cluster.State()
 	before := s.streamingStandbys(state)
 	next, _, err := s.propose(ctx, r, cluster.Command{
-		Kind: cluster.KindBegin, Backend: state.Primary, Operation: cluster.Switchover, Target: o.Node, Override: expected.length > 0,
+		Kind: cluster.KindBegin, Backend: state.Primary, Operation: cluster.Switchover, Target: o.Node, Override: expected.length > 0, Unlogged: unlogged != "",
 	})
 	if err != nil {
 		return err
@@ -362,15 +362,16 @@ func describeFollowers(servers []string) string {
 
 // checkPromote rejects a switchover that cannot be carried out, for example because an agent is missing.
 // cluster.Apply performs the remaining checks on the cluster state.
-func (s *Server) checkPromote(ctx context.Context, node string) error {
+func (s *Server) checkPromote(ctx context.Context, o nodeRequest) error {
+	node := o.Node
 	if s.deps.Patroni {
 		return usePatroni("switchover")
 	}
 	if !s.deps.Managed {
 		return conflict("promote requires failover.mode: managed")
 	}
-	v, _ := s.deps.view(ctx) // awaitAgents reports the error.
-	change := planned.Change{Kind: planned.Switchover}
+	v, _ := s.deps.checkedView(ctx) // awaitAgents reports the error.
+	change := planned.Change{Kind: planned.Switchover, Target: node, AcceptDefects: o.AcceptDefects || node == v.State.Primary}
 	if !v.PrimaryWorks() {
 		change.Kind = planned.Rescue
 	}

@@ -98,6 +98,18 @@ func (s *Server) notInService(l *cluster.Local) error {
 		l.Backend, rebuiltWait, why, joinAgain(l.Backend))
 }
 
+// reinstalledVerb is the forwarded request for Deps.Reinstalled.
+const reinstalledVerb = "reinstalled"
+
+// reinstalled returns the result of Deps.Reinstalled on a member. If that does not respond, rebuiltWait still applies.
+func (d *Deps) reinstalled(ctx context.Context, member string) string {
+	if d.Reinstalled == nil {
+		return ""
+	}
+	sign, _ := askAgent(ctx, d, member, reinstalledVerb, func(context.Context) (string, error) { return d.Reinstalled(), nil }, reportTimeout)
+	return sign
+}
+
 // joinAgain returns the advice for a server that has lost its configuration.
 func joinAgain(node string) string {
 	return "A rebuild keeps the server's own configuration files. If PostgreSQL was reinstalled, run pgproxy leave on the host of " + node + ", and then pgproxy join"
@@ -116,6 +128,9 @@ func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeRequest)
 		b := state.Backend(o.Node)
 		if err := s.awaitAgents(ctx, b); err != nil {
 			return cluster.State{}, false, err
+		}
+		if sign := s.deps.reinstalled(ctx, b.Agent); sign != "" {
+			return cluster.State{}, false, conflict("no member could reach %s after a rebuild, because %s; nothing was changed. %s", b.Name, sign, joinAgain(b.Name))
 		}
 		// A request that must fail would take a working standby out of use. Without reports, the agent refuses it.
 		reports, _ := s.deps.reports(ctx)

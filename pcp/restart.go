@@ -13,11 +13,14 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/planned"
+	"github.com/pgproxy/pgproxy/internal/readiness"
 )
 
 const (
 	// checkRestartVerb is the forwarded request for Deps.CheckRestart.
 	checkRestartVerb = "check-restart"
+	// describeRestartVerb is the forwarded request for Deps.DescribeRestart.
+	describeRestartVerb = "describe-restart"
 	// settleWait is how long a restart waits for a server to stream again, or to replay the primary's new
 	// limits. It exceeds the longest time between two attempts of an agent to start its server.
 	settleWait = 2 * time.Minute
@@ -30,8 +33,9 @@ type RestartOptions struct {
 	Node string `json:"node,omitempty"`
 	// KeepPrimary restarts the primary in place instead of switching over, which keeps the rows of unlogged tables.
 	KeepPrimary bool `json:"keep_primary,omitempty"`
-	// AcceptPause is the same as in SwitchoverOptions.
-	AcceptPause bool `json:"accept_pause,omitempty"`
+	// AcceptPause and AcceptDefects are the same as in SwitchoverOptions.
+	AcceptPause   bool `json:"accept_pause,omitempty"`
+	AcceptDefects bool `json:"accept_defects,omitempty"`
 	// Steps is the plan that the operator has confirmed. If it is not nil, the command fails if its own plan
 	// is different.
 	Steps []RestartStep `json:"steps,omitzero"`
@@ -101,9 +105,11 @@ type restartRun struct {
 	s       *Server
 	r       *request
 	options RestartOptions
+	since   uint64   // epoch at which the request arrived
 	id      uint64   // cluster.Restart.ID, once the run has begun
 	primary string   // the primary that the next step expects
 	due     []string // servers that the plan restarts
+	repairs []string // see planned.Change
 	// started holds the RestartCheck.Started of each server at the time of planning.
 	started map[string]string
 	// rejected holds the number of each server's RestartCheck.Rejected at the time of planning.
@@ -125,6 +131,11 @@ func (s *Server) planRestart(ctx context.Context, r *request) error {
 // restart restarts the servers one at a time, and stops at the first failure. Each step is one command in the
 // Raft log that the leader and the agents complete by themselves, so an interruption leaves nothing to undo.
 func (s *Server) restart(ctx context.Context, r *request) error {
+	if s.restarting.Swap(true) {
+		return errOtherRestart("is running on " + s.deps.Member)
+	}
+	defer s.restarting.Store(false)
+	defer s.restartRun.Store(0)
 	run := &restartRun{s: s, r: r}
 	plan, err := run.plan(ctx)
 	if err != nil {
@@ -136,16 +147,16 @@ func (s *Server) restart(ctx context.Context, r *request) error {
 	if len(plan.Steps) == 0 && s.deps.Cluster.State().Restart == nil {
 		return r.out.endUnchanged("no server needs a restart")
 	}
-	next, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindRestart, Due: run.due})
-	if err != nil {
+	if err := run.begin(ctx); err != nil {
 		return err
 	}
-	run.id = next.Restart.ID
 	for i, step := range plan.Steps {
 		if err := run.say(step.Node, "restart_step", fmt.Sprintf("step %d of %d: %s", i+1, len(plan.Steps), step)); err != nil {
 			return err
 		}
-		if err := run.perform(ctx, step); err != nil {
+		if err := run.perform(ctx, step); errors.Is(err, errRestartEnded) {
+			return err
+		} else if err != nil {
 			return fmt.Errorf("step %d of %d failed: %w; remove the cause and run %s again to continue", i+1, len(plan.Steps), err, run.options.command())
 		}
 	}
@@ -173,6 +184,10 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	if err := cmp.Or(run.s.checkRestartable(state), run.checkNode(state)); err != nil {
 		return plan, err
 	}
+	run.since = state.Epoch
+	if v, _ := run.s.deps.settledView(ctx); v.RunningRestart() != "" { // checkServers reports the error.
+		return plan, errOtherRestart(v.RunningRestart())
+	}
 	outdated, _ := run.outdatedServers(ctx, state)
 	if err := run.awaitAutomaticRestarts(ctx); err != nil {
 		return plan, fmt.Errorf("%w; nothing was changed", err)
@@ -189,14 +204,19 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	if err != nil {
 		return plan, fmt.Errorf("%w; nothing was changed", err)
 	}
-	v, _ := run.s.deps.view(ctx) // checkServers has just reached every agent
+	v, _ := run.s.deps.checkedView(ctx) // checkServers has just reached every agent
 	if v.Slots, err = run.s.deps.currentSlots(ctx); err != nil && len(v.Slots) == 0 {
 		plan.Notes = slotWarnings(nil, err, "")
 	}
-	v.State = state
+	if v.State = state; run.r.out.keepAlive() != nil {
+		return plan, errClientGone
+	}
 	plan.Notes = append(plan.Notes, run.markDue(v, servers)...)
 	if plan.Steps, err = orderRestart(servers[0], run.rank(v, servers)); plan.Steps == nil {
 		plan.Steps = []RestartStep{}
+	}
+	if err := cmp.Or(err, run.checkOwner(run.s.deps.Cluster.State()), mayBegin(v, run.change(""))); err != nil {
+		return plan, err
 	}
 	plan.Notes = append(plan.Notes, run.describeLastStep(ctx, plan.Steps, servers)...)
 	// A plan that the operator has confirmed has had its estimate, and the step checks it again. A standby that cannot
@@ -234,6 +254,9 @@ func (run *restartRun) markDue(v planned.View, servers []*restartServer) (notes 
 		requested := !o.Pending && (!resumes || o.Node != "" || slices.Contains(state.Restart.Due, s.name))
 		if s.due = run.concerns(s.name) && (requested || s.outdated || len(s.Pending) > 0); s.due {
 			run.due = append(run.due, s.name)
+			if slices.ContainsFunc(readiness.Settings(readiness.Server{}), func(need readiness.Setting) bool { return slices.Contains(s.Pending, need.Name) }) {
+				run.repairs = append(run.repairs, s.name)
+			}
 		}
 	}
 	for i := range state.Backends {
@@ -251,6 +274,11 @@ func (run *restartRun) concerns(name string) bool {
 
 func (run *restartRun) keepsPrimary() bool { return run.options.KeepPrimary || run.options.Node != "" }
 
+// change describes the run for package planned. target is empty if the primary stays.
+func (run *restartRun) change(target string) planned.Change {
+	return planned.Change{Kind: planned.Restart, Target: target, Restarts: run.due, Repairs: run.repairs, AcceptDefects: run.options.AcceptDefects}
+}
+
 // rank returns the standbys among servers, the best successor first, and marks those that the run does not promote.
 func (run *restartRun) rank(v planned.View, servers []*restartServer) (standbys []*restartServer) {
 	for _, as := range v.Standbys() {
@@ -258,6 +286,8 @@ func (run *restartRun) rank(v planned.View, servers []*restartServer) (standbys 
 			s := servers[i]
 			if s.passedOver = s.whyPassedOver(as, servers[0]); run.keepsPrimary() {
 				s.passedOver = "the primary is kept"
+			} else if s.passedOver == "" {
+				s.passedOver = v.Obstacle(run.change(s.name))
 			}
 			standbys = append(standbys, s)
 		}
@@ -328,8 +358,8 @@ func (s *Server) checkRestartable(state *cluster.State) error {
 func (run *restartRun) await(ctx context.Context, limit time.Duration, why func(*cluster.State) string) error {
 	began, said, work := time.Now(), "", run.s.newWorkReporter(run.send)
 	return run.s.follow(ctx, run.r, func(state *cluster.State) (bool, error) {
-		if run.id != 0 && state.Epoch >= run.id && (state.Restart == nil || state.Restart.ID != run.id) {
-			return true, conflict("another pgproxy restart has taken over")
+		if err := run.checkOwner(state); err != nil {
+			return true, err
 		}
 		switch text, waited := why(state), time.Since(began); {
 		case text == "":
@@ -406,18 +436,20 @@ func (run *restartRun) checkServers(ctx context.Context, state *cluster.State) (
 	return servers, errors.Join(failures...)
 }
 
-func (run *restartRun) checkServer(ctx context.Context, b *cluster.Backend) (check cluster.RestartCheck, err error) {
-	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
-	defer cancel()
-	if b.Agent == run.s.deps.Member {
-		check, err = run.s.deps.CheckRestart(ctx)
-	} else {
-		err = run.s.deps.callMember(ctx, b.Agent, checkRestartVerb, nil, &check)
+func (run *restartRun) checkServer(ctx context.Context, b *cluster.Backend) (cluster.RestartCheck, error) {
+	d := &run.s.deps
+	check, err := askAgent(ctx, d, b.Agent, checkRestartVerb, d.CheckRestart, commandTimeout)
+	if err == nil {
+		return check, nil
 	}
-	if err != nil {
+	switch check, fatal := askAgent(ctx, d, b.Agent, describeRestartVerb, d.DescribeRestart, reportTimeout); {
+	case fatal != nil:
 		return check, conflict("cannot restart %s: %v", b.Name, err)
+	case !run.options.AcceptDefects:
+		return check, conflict("cannot restart %s: %v; --accept-defects proceeds anyway", b.Name, err)
+	default:
+		return check, nil
 	}
-	return check, nil
 }
 
 // perform carries out one step, and waits until all standbys are streaming again.
@@ -437,9 +469,12 @@ func (run *restartRun) perform(ctx context.Context, step RestartStep) error {
 		}
 		c = cluster.Command{Kind: cluster.KindBegin, Backend: step.Node, Operation: cluster.Switchover, Target: step.Node, Override: expected.length > 0}
 		if step.Action == restartSwitchover {
-			c.Target = step.To
+			c.Target, c.Unlogged = step.To, run.s.deps.unloggedWarning(ctx, step.To) != ""
 		}
 		run.primary = c.Target
+	}
+	if err := run.checkOwner(run.s.deps.Cluster.State()); err != nil {
+		return err
 	}
 	begun, _, err := run.s.propose(ctx, run.r, c)
 	if err != nil {
@@ -521,6 +556,9 @@ func (run *restartRun) finish(ctx context.Context) error {
 		if text := s.describePending(); text != "" && run.concerns(s.name) {
 			return conflict("all steps are done, but %s; run %s again", text, run.options.command())
 		}
+	}
+	if err := run.checkOwner(run.s.deps.Cluster.State()); err != nil {
+		return err
 	}
 	if _, _, err := run.s.propose(ctx, run.r, cluster.Command{Kind: cluster.KindRestart, Off: true}); err != nil {
 		return err

@@ -3,10 +3,61 @@ package pcp
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
+	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
+
+// A run of pgproxy restart has one owner: the request that has begun it. The owner's member reports the run's ID, so the
+// ownership ends with the request or the member, and leaves nothing to clean up.
+
+// RestartRun returns the value of cluster.Report.RestartRun.
+func (s *Server) RestartRun() uint64 { return s.restartRun.Load() }
+
+// errRestartEnded is the error of a request whose run has been canceled or superseded.
+var errRestartEnded = conflict("the restart was canceled, or another pgproxy restart has taken over")
+
+// errOtherRestart refuses a second run. phrase is a result of planned.View.RunningRestart.
+func errOtherRestart(phrase string) error {
+	return conflict("another pgproxy restart %s; wait for it, or end it with pgproxy restart --cancel", phrase)
+}
+
+// begin records the run, unless another one has begun since the request arrived.
+func (run *restartRun) begin(ctx context.Context) (err error) {
+	const attempts = 10
+	for range attempts {
+		state := run.s.deps.Cluster.State()
+		if err := run.checkOwner(state); err != nil {
+			return err
+		}
+		run.s.restartRun.Store(state.Epoch + 1) // the ID that the run gets
+		var next cluster.State
+		if next, _, err = run.s.propose(ctx, run.r, cluster.Command{Kind: cluster.KindRestart, Due: run.due, Expect: state.Epoch}); err == nil {
+			run.id = next.Restart.ID
+			return nil
+		}
+		if !errors.Is(err, cluster.ErrEpoch) {
+			break
+		}
+		_ = outlastElection(ctx, time.Second, func() bool { return run.s.deps.Cluster.State().Epoch > state.Epoch })
+	}
+	return err
+}
+
+// checkOwner returns an error if another request has begun a run since this one arrived, or if its own run has ended.
+func (run *restartRun) checkOwner(state *cluster.State) error {
+	byOperator := func(e cluster.Event) bool { return e.Kind == cluster.EventRestartBegins && !e.Cause.Is(cause.Updated) }
+	switch {
+	case run.id == 0 && slices.ContainsFunc(eventsAfter(state, run.since), byOperator):
+		return errOtherRestart("has just begun")
+	case run.id != 0 && state.Epoch >= run.id && (state.Restart == nil || state.Restart.ID != run.id):
+		return errRestartEnded
+	}
+	return nil
+}
 
 // cancelRestart ends an operator's run of restarts after its current step. The command that owns the run then fails.
 func (s *Server) cancelRestart(ctx context.Context, r *request) error {
@@ -21,7 +72,7 @@ func (s *Server) cancelRestart(ctx context.Context, r *request) error {
 		case run.Standby != "": // The leader limits this step.
 			return false, nil
 		}
-		_, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindRestart, Off: true, Expect: state.Epoch})
+		_, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindRestart, Off: true, Forced: true, Expect: state.Epoch})
 		switch {
 		case errors.Is(err, cluster.ErrEpoch):
 			return false, nil

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
 // outdatedServers returns the names of the servers that run a replaced program. automatic is true if the leader is
@@ -15,7 +16,7 @@ func (run *restartRun) outdatedServers(ctx context.Context, state *cluster.State
 	for _, l := range reports.Outdated(state) {
 		names = append(names, l.Backend)
 	}
-	return names, len(names) > 0 && reports.PlanUpdate(state, time.Now()).Obstacle == ""
+	return names, len(names) > 0 && planned.View{Now: time.Now(), State: state, Reports: reports}.PlanUpdate().Obstacle == ""
 }
 
 // awaitAutomaticRestarts waits while the leader restarts updated servers, because each restart would outdate the plan.

@@ -152,6 +152,12 @@ type Deps struct {
 	Blockers func(ctx context.Context) string
 	// CheckRestart describes what a restart would change on this host's server.
 	CheckRestart func(ctx context.Context) (cluster.RestartCheck, error)
+	// DescribeRestart is like CheckRestart, but accepts files with which the server may not start. It may be nil.
+	DescribeRestart func(ctx context.Context) (cluster.RestartCheck, error)
+	// Defects checks this host's server now. If it is nil, the defects in the members' reports count.
+	Defects func(ctx context.Context) ([]cluster.Defect, error)
+	// Reinstalled returns the sign that this host's server has lost its configuration files, or "". It may be nil.
+	Reinstalled func() string
 	// Checkpoints runs the checkpoints that precede a planned shutdown of this host's server. If it is nil, no pause is estimated.
 	Checkpoints func(ctx context.Context) cluster.Checkpoints
 	// HoldTimeout returns hold.timeout. It may be nil.
@@ -202,6 +208,9 @@ type Server struct {
 	token     Token
 	tls       atomic.Pointer[tls.Config] // nil if there is neither secret nor token, which disables TCP
 	refused   logthrottle.Throttle
+
+	restarting atomic.Bool   // true while a request carries out a rolling restart
+	restartRun atomic.Uint64 // see RestartRun
 
 	mu struct {
 		sync.Mutex

@@ -78,8 +78,6 @@ func (d *Deps) currentSlots(ctx context.Context) ([]cluster.SlotCopies, error) {
 }
 
 func (d *Deps) askSlots(ctx context.Context) (slots []cluster.SlotState, err error) {
-	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
-	defer cancel()
 	switch primary := d.Cluster.State().UpPrimary(); {
 	case d.LogicalSlots == nil:
 		return nil, nil
@@ -87,13 +85,8 @@ func (d *Deps) askSlots(ctx context.Context) (slots []cluster.SlotState, err err
 		return nil, errors.New("no primary is up")
 	case primary.Agent == "":
 		return nil, errors.New("the primary has no agent")
-	case primary.Agent == d.Member:
-		return d.LogicalSlots(ctx)
 	default:
-		if err = d.callMember(ctx, primary.Agent, slotsVerb, nil, &slots); isUnknownRequest(err) {
-			err = errOldRelease
-		}
-		return slots, err
+		return askAgent(ctx, d, primary.Agent, slotsVerb, d.LogicalSlots, reportTimeout)
 	}
 }
 

@@ -16,12 +16,6 @@ const (
 	maxUnloggedNames = 20
 )
 
-func (d *Deps) unloggedTables(ctx context.Context) ([]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, unloggedTimeout)
-	defer cancel()
-	return d.UnloggedTables(ctx)
-}
-
 // unloggedWarning returns a sentence about the rows of unlogged tables that a switchover to target would lose. It returns
 // "" if there are none.
 func (d *Deps) unloggedWarning(ctx context.Context, target string) string {
@@ -30,15 +24,7 @@ func (d *Deps) unloggedWarning(ctx context.Context, target string) string {
 	if d.UnloggedTables == nil || primary == nil || primary.Agent == "" || primary.Name == target || state.Shares(primary.Name, target) {
 		return ""
 	}
-	ctx, cancel := context.WithTimeout(ctx, unloggedTimeout+time.Second)
-	defer cancel()
-	var names []string
-	var err error
-	if primary.Agent == d.Member {
-		names, err = d.unloggedTables(ctx)
-	} else if err = d.callMember(ctx, primary.Agent, unloggedVerb, nil, &names); isUnknownRequest(err) {
-		err = errOldRelease
-	}
+	names, err := askAgent(ctx, d, primary.Agent, unloggedVerb, d.UnloggedTables, unloggedTimeout)
 	switch more := len(names) - maxUnloggedNames; {
 	case err != nil:
 		return "the switchover empties all unlogged tables, which could not be listed: " + oneLine(Brief(err.Error()))

@@ -116,6 +116,7 @@ run "pgproxy leave --local" on it.`,
 	}
 	cmd.Flags().BoolVar(&c.Local, "local", false, "change only this host, which the cluster has already removed or has never admitted")
 	cmd.Flags().BoolVar(&c.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
+	cmd.Flags().BoolVar(&c.AcceptDefects, "accept-defects", false, "proceed even if a server could not follow the primary or start again")
 	cmd.Flags().BoolVar(&c.LoseSlots, "lose-slots", false, "switch over even if protected logical slots have no ready copy on the new primary")
 	c.AddFlags(cmd.Flags())
 	return cmd

@@ -67,7 +67,7 @@ func (a *Agent) addKeepers() {
 		Postmaster: func() int { return int(a.postmasterPID.Load()) },
 		Replaced:   func() bool { return inspected().Update != nil },
 		Enabled:    func() bool { return d.Managed && d.Bounds().RestartAfterUpdate },
-		Installing: update.PackageManagerRunning, Stamp: a.binaryStamp, Idle: a.serverIdle, Check: a.checkUpdate,
+		Installing: update.PackageManagerRunning, Stamp: a.binaryStamp, Idle: a.serverIdle, Check: a.checkUpdate, Limits: a.updateLimits,
 	})
 }
 

@@ -62,7 +62,16 @@ const pendingQuery = `WITH files AS MATERIALIZED (SELECT lower(name) AS name, er
 
 // CheckRestart describes what a restart would change on the running server. It returns an error if the
 // configuration files would keep the server from starting. It changes nothing.
-func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, err error) {
+func (a *Agent) CheckRestart(ctx context.Context) (cluster.RestartCheck, error) {
+	return a.describeRestart(ctx, true)
+}
+
+// DescribeRestart is like CheckRestart, but accepts files with which the server may not start.
+func (a *Agent) DescribeRestart(ctx context.Context) (cluster.RestartCheck, error) {
+	return a.describeRestart(ctx, false)
+}
+
+func (a *Agent) describeRestart(ctx context.Context, mustStart bool) (check cluster.RestartCheck, err error) {
 	host, err := a.server.Startup()
 	if err != nil {
 		return check, err
@@ -74,8 +83,10 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 		return check, err
 	}
 	defer query.Close(conn)
-	if err := a.checkStartFiles(ctx, conn); err != nil {
-		return check, err
+	if mustStart {
+		if err := a.checkStartFiles(ctx, conn); err != nil {
+			return check, err
+		}
 	}
 	if check.Limits, err = a.restartLimits(ctx, conn, options); err != nil {
 		return check, err

@@ -10,6 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
@@ -58,4 +60,23 @@ func (a *Agent) checkUpdate(ctx context.Context) error {
 		return err
 	}
 	return a.server.CheckRestart(ctx)
+}
+
+// updateLimits implements update.Deps.Limits.
+func (a *Agent) updateLimits(ctx context.Context, configured bool) (all []cluster.Limit, err error) {
+	if configured {
+		host, err := a.server.Startup()
+		if err != nil {
+			return nil, err
+		}
+		return a.restartLimits(ctx, a.server.Conn, slices.Concat(a.server.ConfigOption(), host.Options))
+	}
+	running, err := queryLimits(ctx, a.server.Conn)
+	if err != nil {
+		return nil, err
+	}
+	for i, l := range datadir.StandbyLimits {
+		all = append(all, cluster.Limit{Name: l.Name, Running: running[i]})
+	}
+	return all, nil
 }

@@ -115,7 +115,8 @@ type startingServer struct {
 func (s *startingServer) describe(ctx context.Context, server *local.Server, pid int) bool {
 	if pid != 0 && pid != s.pid {
 		c, err := server.ReadControl(ctx)
-		if err != nil {
+		// A clean start that has ended meanwhile leaves the state "in production", which would look like a crash.
+		if err != nil || server.Progress().StartupPID != pid {
 			return false
 		}
 		*s = startingServer{Control: c, pid: pid}

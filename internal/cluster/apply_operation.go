@@ -21,7 +21,7 @@ func (e *edit) begin(old *Backend, c Command) error {
 	if e.Operation != nil {
 		return fmt.Errorf("%s is under way", e.Operation.Kind.Indefinite())
 	}
-	o := Operation{Kind: c.Operation, Old: old.Name, Target: c.Target, Began: e.at, Since: e.at, Reason: c.Reason, Cause: c.Cause}
+	o := Operation{Kind: c.Operation, Old: old.Name, Target: c.Target, Began: e.at, Since: e.at, Reason: c.Reason, Cause: c.Cause, Unlogged: c.Unlogged}
 	switch c.Operation {
 	case Failover:
 		if old.Name != e.LastPrimary() {

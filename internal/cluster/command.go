@@ -88,7 +88,7 @@ const (
 	// KindTakeover records Takeover. It is applied to the snapshot that begins the new cluster, and is never
 	// stored in the Raft log.
 	KindTakeover
-	KindRestart // begins a run of pgproxy restart for the backends in Due, or ends it if Off is true
+	KindRestart // begins a run of pgproxy restart for the backends in Due, or ends it if Off is true; Forced says that it was canceled
 	// KindRestartStandby has the standby Backend restarted. If Off is true, it records the end of that restart,
 	// which has failed if there is a Reason.
 	KindRestartStandby
@@ -268,6 +268,8 @@ type Command struct {
 	// The following fields require Release130.
 	Tolerance time.Duration `json:"tolerance,omitempty"` // used by KindTolerance
 	Silences  []Silence     `json:"silences,omitempty"`  // used by KindSilences
+	// The following fields require Release140.
+	Unlogged bool `json:"unlogged,omitempty"` // the KindBegin of a switchover sets Operation.Unlogged
 }
 
 // For returns the command in the form that s can store. Below Release110, that replaces Cause with its sentence.
@@ -275,6 +277,7 @@ func (c Command) For(s *State) Command {
 	if c.Cause != nil {
 		c.Reason, c.Cause = s.stored(c.Cause)
 	}
+	c.Unlogged = c.Unlogged && s.Format >= Release140
 	return c
 }
 
@@ -293,7 +296,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindCrashed, c.Cause.Is(cause.AdmitsNoMember, cause.FetchingForDefect):
+	case c.Unlogged, c.Kind >= KindCrashed, c.Cause.Is(cause.AdmitsNoMember, cause.FetchingForDefect):
 		return Release140
 	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil, c.Kind == KindBegin && c.Override,
 		c.Cause.Is(cause.Updated, cause.CrashRecovery), c.CatchUp != nil && c.CatchUp.needsRelease130():

@@ -122,7 +122,8 @@ const (
 
 	EventWALGivenUp // requires Release130
 
-	EventNodeCrashed // requires Release140
+	EventNodeCrashed     // requires Release140
+	EventRestartCanceled // requires Release140
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -211,7 +212,8 @@ var eventForms = []struct{ name, text string }{
 
 	EventWALGivenUp: {"wal_given_up", "the primary gave up the WAL for this standby, because its disk was running out of space"},
 
-	EventNodeCrashed: {"node_crashed", "crashed and restarted"},
+	EventNodeCrashed:     {"node_crashed", "crashed and restarted"},
+	EventRestartCanceled: {"restart_canceled", "rolling restart is canceled"},
 }
 
 var eventNames = func() (words []string) {

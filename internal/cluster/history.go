@@ -35,12 +35,14 @@ type Change struct {
 	Outage bool `json:"outage,omitempty"`
 	// Upgrade describes the upgrade that caused the change, if Kind is MajorUpgrade.
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
+	// Unlogged is true if a switchover has emptied unlogged tables. It requires Release140.
+	Unlogged bool `json:"unlogged,omitempty"`
 }
 
-// EmptiedUnlogged reports whether the change is the rollback of an upgrade that has emptied the unlogged tables.
+// EmptiedUnlogged reports whether the change is a switchover or the rollback of an upgrade that has emptied unlogged tables.
 func (c Change) EmptiedUnlogged() bool {
 	if c.Upgrade == nil || c.Upgrade.Committed {
-		return false
+		return c.Unlogged
 	}
 	return c.From != c.To || c.Upgrade.Crashed
 }
@@ -93,6 +95,9 @@ func (e *edit) recordChange(before *State, c Command) {
 		// Another tool has promoted the new primary, so no Interruption was recorded. Count from the time
 		// when the old primary went down.
 		change.NoWrites = e.at.Sub(old.Since)
+	}
+	if o := before.Operation; o != nil && change.From != change.To {
+		change.Unlogged = o.Unlogged
 	}
 	if e.Forsaken(change.From) {
 		change.Kind = MajorUpgrade

@@ -103,6 +103,8 @@ type Operation struct {
 	Forced bool `json:"forced,omitempty"`
 	// Prepared is true if the operator's command has let Target catch up, and has accepted the lag that remains.
 	Prepared bool `json:"prepared,omitempty"`
+	// Unlogged is true if the old primary has rows in unlogged tables, or may have some. It requires Release140.
+	Unlogged bool `json:"unlogged,omitempty"`
 	// CatchUp is non-nil while a standby fetches WAL from another standby in PhaseDetach. It is immutable.
 	CatchUp *CatchUp `json:"catch_up,omitempty"`
 }

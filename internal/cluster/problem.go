@@ -260,7 +260,7 @@ func (k ProblemKind) resolvedText() string {
 	case ProblemRecoveryWaits:
 		return "the rebuild is making progress again"
 	case ProblemNoReaders:
-		return "a standby serves reads again"
+		return "the lack of a standby for reads is no longer reported"
 	case ProblemWritesFail:
 		return "clients can write again"
 	case ProblemCommitsWait:

@@ -29,6 +29,10 @@ var unreleased = []string{
 	"cause.Code = fetching_for_defect",
 	"cluster.EventKind = node_crashed",
 	"cluster.Kind = crashed",
+	"cluster.EventKind = restart_canceled",
+	"cluster.Change unlogged,omitempty bool",
+	"cluster.Command unlogged,omitempty bool",
+	"cluster.Operation unlogged,omitempty bool",
 }
 
 // TestReleasedLevelsAreFrozen compares the fields and values of State and Command with those of the releases. A member

@@ -77,6 +77,11 @@ type Report struct {
 	HBAFault string `json:"hba_fault,omitempty"`
 	// EarlierSetUp describes the risks that an earlier pgproxy init has left on the member's host, or is empty.
 	EarlierSetUp string `json:"earlier_set_up,omitempty"`
+	// ServerUnit is the unit of PostgreSQL's package in which the member's server runs, although its agent would start
+	// it elsewhere. Otherwise it is empty.
+	ServerUnit string `json:"server_unit,omitempty"`
+	// RestartRun is the Restart.ID of the run that a command on this member is carrying out or proposing, or 0.
+	RestartRun uint64 `json:"restart_run,omitempty"`
 	// Unreached lists the virtual IPs of other members that this member can no longer connect to.
 	Unreached []Unreached `json:"unreached,omitempty"`
 	// NeverReached lists those to which it has not connected since they moved to their holder. No decision uses it.
@@ -379,6 +384,8 @@ type Local struct {
 	// replaced libraries that its postmaster has loaded.
 	Update       *Update  `json:"update,omitempty"`
 	OldLibraries []string `json:"old_libraries,omitempty"`
+	// Limits is nil if the running values are unknown. Configured is 0 unless Update is Ready, and Replayed is not used.
+	Limits []Limit `json:"limits,omitempty"`
 	// Settings holds the values of the settings that should be the same on all servers, except those that have
 	// their default value. It contains no secrets, and is nil if the settings are unknown.
 	Settings map[string]string `json:"settings,omitzero"`

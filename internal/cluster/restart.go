@@ -70,6 +70,9 @@ func (e *edit) planRestart(c Command) error {
 	case !c.Off:
 		e.addEvent(Event{Kind: EventRestartBegins, Reason: c.Reason, Cause: c.Cause})
 		e.Restart = &Restart{ID: e.Epoch, Since: e.at, Due: slices.Clone(c.Due)}
+	case e.Restart != nil && c.Forced && e.Format >= Release140:
+		e.addEvent(Event{Kind: EventRestartCanceled, Reason: c.Reason, Cause: c.Cause})
+		e.Restart = nil
 	case e.Restart != nil:
 		e.addEvent(Event{Kind: EventRestartEnded, Reason: c.Reason, Cause: c.Cause})
 		e.Restart = nil

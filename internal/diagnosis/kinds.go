@@ -525,6 +525,18 @@ var Kinds = []Kind{
 		Remedy:  "Run `pgproxy restart` when it is convenient.",
 	},
 	{
+		Name: "server_in_unit", Severity: Note, Public: unchanged,
+		Text:    "an update of PostgreSQL would stop the primary and cause a failover, because it runs in %s",
+		Meaning: "The primary runs in its package's [systemd unit](start-stop.md#systemd), which the package stops during a [minor update](upgrades.md#postgresql-minor-upgrade).",
+		Remedy:  "Run `pgproxy restart` before the next update.",
+	},
+	{
+		Name: "restart_unfinished", Severity: Note, Public: unchanged,
+		Text:    "pgproxy restart %s",
+		Meaning: "A [rolling restart](administration.md#rolling-restart) is running, or was interrupted. The automatic restart after an update waits for it.",
+		Remedy:  "If it was interrupted, run the command again, or run `pgproxy restart --cancel`.",
+	},
+	{
 		Name: "host_needed", Severity: Note, Public: unchanged,
 		Text:    "an unplanned loss of %s would stop writes until it returns or an operator acts; see docs/two-hosts.md",
 		Meaning: "The loss of the named one of [two hosts](two-hosts.md#choices-for-two-hosts) would stop writes.",

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
 // outdatedServers finds the servers that run a replaced program or replaced libraries.
@@ -25,7 +26,7 @@ func outdatedServers(s *Snapshot) (all []Finding) {
 
 // outdatedProgram says whether pgproxy is going to restart the server, and otherwise what the operator can do.
 func (s *Snapshot) outdatedProgram(b *cluster.Backend, l *cluster.Local) Finding {
-	f, plan := Finding{Kind: "server_outdated", Backend: b.Name, Since: s.Now.Add(-l.Update.For)}, s.Reports.PlanUpdate(s.State, s.Now)
+	f, plan := Finding{Kind: "server_outdated", Backend: b.Name, Since: s.Now.Add(-l.Update.For)}, s.view().PlanUpdate()
 	if !slices.Contains(s.Reports.Outdated(s.State), l) && s.State.Operation == nil && !s.State.Restarting(b.Name) {
 		plan.Obstacle = cmp.Or(plan.Obstacle, "the server is out of service")
 	}
@@ -51,4 +52,35 @@ func (s *Snapshot) restartAdvice(b *cluster.Backend) string {
 		return "restart the server"
 	}
 	return "run pgproxy restart"
+}
+
+func (s *Snapshot) view() planned.View {
+	return planned.View{Now: s.Now, State: s.State, Reports: s.Reports, Observed: s.Observations}
+}
+
+// unfinishedRestart notes an operator's run of pgproxy restart, and says whether its command is still running.
+func unfinishedRestart(s *Snapshot) []Finding {
+	v, r := s.view(), s.State.Restart
+	if !v.RestartUnfinished() {
+		return nil
+	}
+	text := "was interrupted; run it again to continue, or run pgproxy restart --cancel"
+	if running := v.RunningRestart(); running != "" {
+		text = running
+	} else if s.Reports == nil {
+		text = "is unfinished"
+	}
+	if len(r.Due) > 0 {
+		text += " (not yet restarted: " + strings.Join(r.Due, ", ") + ")"
+	}
+	return []Finding{found(Finding{Kind: "restart_unfinished", Since: r.Since}, text)}
+}
+
+// primaryInUnit notes a primary that the package would stop during an update.
+func primaryInUnit(s *Snapshot) []Finding {
+	b := s.State.UpPrimary()
+	if b == nil || s.Reports[b.Agent].ServerUnit == "" {
+		return nil
+	}
+	return []Finding{found(Finding{Kind: "server_in_unit", Backend: b.Name}, s.Reports[b.Agent].ServerUnit+"; when convenient, run pgproxy restart "+b.Name)}
 }

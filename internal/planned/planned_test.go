@@ -26,6 +26,11 @@ func viewOf(standbys ...string) View {
 	return v
 }
 
+// lacking returns the report on a server with one defect.
+func lacking(a cluster.Ability, peer string) *cluster.Readiness {
+	return &cluster.Readiness{Defects: []cluster.Defect{{Blocks: a, Peer: peer, Text: "broken"}}}
+}
+
 func TestStandbys(t *testing.T) {
 	want := []string{"preferred", "plain", "lags-bytes", "lags-an-hour", "replays", "remote", "loses-slot", "differs", "delayed", "never", "full", "stopped", "silent"}
 	// The best standbys come last in the list of backends, and only the barred ones are in order.
@@ -68,20 +73,29 @@ func TestStandbys(t *testing.T) {
 }
 
 const wantMatrix = `
-                        promote  rescue  handover  leave  restart  automatic  upgrade  recover
-nothing                 .        .       .         .      .        .          .        .
-failover                no       no      no        no     no       no         no       .
-switchover              no       no      no        no     no       no         no       .
-upgrade                 no       no      no        no     no       no         no       .
-restore                 no       no      no        no     no       no         no       no
-restart of a standby    no       .       .         no     no       no         no       .
-rebuild                 .        .       .         .      .        no         no       .
-failover off            .        .       no        .      .        no         no       .
-pause                   .        .       .         .      .        no         no       .
-primary down            .        .       .         .      no       no         no       .
+                        promote  rescue  handover  leave   restart  automatic  upgrade  recover
+nothing                 .        .       .         .       .        .          .        .
+failover                no       no      no        no      no       no         no       .
+switchover              no       no      no        no      no       no         no       .
+upgrade                 no       no      no        no      no       no         no       .
+restore                 no       no      no        no      no       no         no       no
+restart of a standby    no       .       .         no      no       no         no       .
+running restart         no       .       .         no      no       no         no       .
+restart just begun      no       .       .         no      no       no         no       .
+interrupted restart     .        .       .         .       .        no         .        .
+h1 cannot start         defect   .       .         .       defect   .          .        .
+h1 cannot follow h2     defect   .       .         .       .        .          .        .
+h2 cannot lead          defect   .       .         defect  .        .          .        .
+h3 cannot follow h1     .        .       .         .       defect   defect     .        .
+h3 cannot follow any    defect   .       .         defect  defect   defect     .        .
+h3 is down and broken   .        .       .         .       .        .          .        .
+rebuild                 .        .       .         .       .        no         no       .
+failover off            .        .       no        .       .        no         no       .
+pause                   .        .       .         .       .        no         no       .
+primary down            .        .       .         .       no       no         no       .
 `
 
-// TestMatrix prints which change may begin in which situation.
+// TestMatrix prints which change may begin in which situation. The target is h2, and a restart keeps the primary.
 func TestMatrix(t *testing.T) {
 	operation := func(k cluster.OperationKind) func(View) {
 		return func(v View) { v.State.Operation = &cluster.Operation{Kind: k} }
@@ -99,6 +113,19 @@ func TestMatrix(t *testing.T) {
 		{"upgrade", operation(cluster.MajorUpgrade)},
 		{"restore", func(v View) { v.State.Restore = &cluster.Restore{} }},
 		{"restart of a standby", func(v View) { v.State.Restart = &cluster.Restart{Standby: "h3", Updated: "h3"} }},
+		{"running restart", func(v View) {
+			v.State.Restart, v.Reports["w"] = &cluster.Restart{ID: 9, Since: v.Now}, cluster.Reported{Report: cluster.Report{RestartRun: 9}}
+		}},
+		{"restart just begun", func(v View) { v.State.Restart = &cluster.Restart{ID: 10, Since: v.Now} }},
+		{"interrupted restart", func(v View) { v.State.Restart = &cluster.Restart{ID: 9, Since: v.Now} }},
+		{"h1 cannot start", func(v View) { v.agent("h1").Readiness = lacking(cluster.CanStart, "") }},
+		{"h1 cannot follow h2", func(v View) { v.agent("h1").Readiness = lacking(cluster.CanFollow, "h2") }},
+		{"h2 cannot lead", func(v View) { v.agent("h2").Readiness = lacking(cluster.CanLead, "") }},
+		{"h3 cannot follow h1", func(v View) { v.agent("h3").Readiness = lacking(cluster.CanFollow, "h1") }},
+		{"h3 cannot follow any", func(v View) { v.agent("h3").Readiness = lacking(cluster.CanFollow, "") }},
+		{"h3 is down and broken", func(v View) {
+			v.State.Backend("h3").Status, v.agent("h3").Readiness = cluster.StatusDown, lacking(cluster.CanFollow, "")
+		}},
 		{"rebuild", func(v View) { v.State.Backend("h3").Recovery = &cluster.Recovery{} }},
 		{"failover off", func(v View) { v.State.FailoverOff = true }},
 		{"pause", func(v View) { v.State.Paused = &cluster.Pause{} }},
@@ -108,7 +135,19 @@ func TestMatrix(t *testing.T) {
 		row.arrange(v)
 		fmt.Fprint(w, row.name)
 		for k := Switchover; k <= Rebuild; k++ {
-			fmt.Fprint(w, "\t", map[bool]string{true: ".", false: "no"}[v.Obstacle(Change{Kind: k}) == ""])
+			c, verdict := Change{Kind: k}, "."
+			if k <= Leave {
+				c.Target = "h2"
+			} else if k <= AutomaticRestart {
+				c.Restarts = []string{"h1", "h2", "h3"}
+			}
+			if v.Obstacle(c) != "" {
+				verdict = "defect"
+			}
+			if c.AcceptDefects = true; v.Obstacle(c) != "" {
+				verdict = "no"
+			}
+			fmt.Fprint(w, "\t", verdict)
 		}
 		fmt.Fprintln(w)
 	}
@@ -116,4 +155,14 @@ func TestMatrix(t *testing.T) {
 		t.Fatalf("the matrix is%s%v\nwant%s", &text, err, wantMatrix)
 	}
 	t.Log(&text)
+}
+
+func TestRestartMayRepair(t *testing.T) {
+	for blocks, want := range map[cluster.Ability]string{cluster.CanFollow: "", cluster.CanStart: "h2 could not start again: broken; --accept-defects proceeds anyway"} {
+		v := viewOf("h2")
+		v.agent("h2").Readiness = lacking(blocks, "")
+		if got := v.Obstacle(Change{Kind: Restart, Restarts: []string{"h2"}, Repairs: []string{"h2"}}); got != want {
+			t.Errorf("with a defect that blocks %d, Obstacle() = %q, want %q", blocks, got, want)
+		}
+	}
 }

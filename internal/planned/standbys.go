@@ -41,7 +41,7 @@ func (s Standby) Ready() bool { return s.Barred == "" && s.Streams }
 
 // Standbys returns all servers except the primary, the best successor first. The criteria are, in this order:
 //  1. It is Ready.
-//  2. Its host matches the databases.
+//  2. It could work as the primary, the others could follow it, and its host matches the databases.
 //  3. It loses fewer logical slots.
 //  4. It is at the primary's site.
 //  5. It has less WAL to replay, and lags less.
@@ -60,7 +60,7 @@ func (v View) Standbys() (all []Standby) {
 			Remote: v.State.OtherSite(b.Name, primary), LostSlots: cluster.LostBy(v.Slots, b.Name),
 		}
 		s.rank = []int64{
-			unless(s.Ready()), int64(l.Mismatches()), int64(len(s.LostSlots)), unless(v.State.SameSite(b.Name, primary)),
+			unless(s.Ready()), int64(v.Reports.Drawbacks(v.State, b.Name)), int64(len(s.LostSlots)), unless(v.State.SameSite(b.Name, primary)),
 			int64(l.ReplayTime / cluster.LongReplay), int64(o.LagSeconds / lagStep.Seconds()), int64(o.LagBytes / lagBytesStep), -int64(b.Preference.Priority()),
 		}
 		all = append(all, s)

@@ -131,6 +131,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventDiskCurrent:      {reason: Text},
 
 	cluster.EventRestartBegins:     {reason: Text},
+	cluster.EventRestartCanceled:   {reason: Text},
 	cluster.EventRestartEnded:      {reason: Text},
 	cluster.EventNodeRestarting:    {reason: Text},
 	cluster.EventNodeRestarted:     {},

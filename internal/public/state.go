@@ -95,7 +95,7 @@ func change(c cluster.Change) cluster.Change {
 	return cluster.Change{
 		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: c.Kind, NoWrites: c.NoWrites, Lost: c.Lost, Outage: c.Outage,
 		Reason: Text(c.Reason), Cause: Cause(c.Cause), Unknown: Text(c.Unknown), UnknownCause: Cause(c.UnknownCause),
-		Upgrade: upgrade(c.Upgrade),
+		Upgrade: upgrade(c.Upgrade), Unlogged: c.Unlogged,
 	}
 }
 

@@ -273,7 +273,9 @@ primary is restarted and the command fails.
 
 The command first lists the settings, HBA rules and extensions in which NODE differs from the
 primary, and the collation versions, locales and files that the databases need and its host lacks.
-Such a difference does not prevent the switchover.
+Such a difference does not prevent the switchover. Neither do the unlogged tables that have rows,
+which the switchover empties. The command changes nothing if a standby that streams or the old
+primary could not follow NODE or start again, unless you use --accept-defects.
 
 It also lists the logical replication slots of which NODE has no ready copy, and waits up to a
 minute for the copies of protected slots. If one is still missing and failover.logical_slots is
@@ -306,6 +308,7 @@ exit status is 0 if NODE has become the primary, and 1 if the command failed or 
 	}
 	cmd.Flags().DurationVar(&o.Wait, "wait", 0, "wait up to this long for running transactions before starting the switchover")
 	cmd.Flags().BoolVar(&o.AcceptLoss, "accept-loss", false, "replace a lost primary and discard the commits that exist only on it")
+	cmd.Flags().BoolVar(&o.AcceptDefects, "accept-defects", false, "proceed even if a server could not follow the primary or start again")
 	cmd.Flags().BoolVar(&o.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
 	cmd.Flags().BoolVar(&o.HostOff, "host-is-off", false, "with --accept-loss, confirm that the primary's host is off, and return to the version from before an upgrade")
 	cmd.Flags().BoolVar(&o.LoseSlots, "lose-slots", false, "switch over even if protected logical slots have no ready copy on NODE")
@@ -342,7 +345,7 @@ func (c *console) confirmPromotion(ctx context.Context, client *pcp.Client, node
 		}
 		return c.prompt.confirm(func() string { return changeLines(ctx, client, node) + printable("Make "+node+question) })
 	}
-	pause, err := client.PrepareSwitchover(ctx, node, o.AcceptPause, c.printEvent)
+	pause, err := client.PrepareSwitchoverWith(ctx, node, o, c.printEvent)
 	if err != nil {
 		return err
 	}

@@ -89,7 +89,7 @@ func (c *console) configSetCommand() *cobra.Command {
 
 Every reachable member first checks the values, and one standby tries the PostgreSQL settings. If
 that fails, nothing is changed. No server is restarted; the output says if one has to be.
-With --dry-run, the members check the values, but no server tries them.
+With --dry-run, PostgreSQL only parses the settings, and no server tries them.
 
 The exit status is 1 if nothing was changed because of an error, or if a host has rejected a value.`,
 		Example: "  pgproxy config set postgresql.work_mem=64MB pool.size=50\n  pgproxy config set client_rules=@pg_hba.conf",

@@ -188,8 +188,8 @@ Columns:
   NO WRITES  duration of the outage, from the old primary's first missed response or from the
              operator's command until the new primary accepted writes
   LOST       committed transactions that the new primary did not receive, and the amount
-             of WAL that was discarded; "unlogged" if the rollback of an upgrade has kept
-             every commit, but emptied the unlogged tables
+             of WAL that was discarded; "unlogged" if a switchover or the rollback of an
+             upgrade has kept every commit, but emptied unlogged tables
 
 The loss is usually unknown until the old primary is back. A line below the table then gives the
 reason.`,
@@ -232,7 +232,7 @@ func historyTable(changes []pcp.Change, v view) string {
 			notes += fmt.Sprintf("data loss for the change at %s is unknown: %s\n", timestamp(c.At), printable(c.Unknown))
 		}
 		if c.EmptiedUnlogged {
-			notes += fmt.Sprintf("the rollback at %s has emptied all unlogged tables\n", timestamp(c.At))
+			notes += fmt.Sprintf("the change at %s has emptied all unlogged tables\n", timestamp(c.At))
 		}
 		if l := c.Lost; l != nil && l.Transactions == 0 && c.EmptiedUnlogged {
 			lost = "unlogged"

@@ -65,6 +65,7 @@ or give them up with --cancel.`,
 	cmd.Flags().BoolVar(&o.Pending, "pending", false, "restart only the servers on which a changed setting or a minor update waits for a restart")
 	cmd.Flags().BoolVar(&o.KeepPrimary, "keep-primary", false, "restart the primary in place instead of switching over, which keeps the rows of unlogged tables")
 	cmd.Flags().BoolVar(&cancel, "cancel", false, "end a running or interrupted restart after its current step")
+	cmd.Flags().BoolVar(&o.AcceptDefects, "accept-defects", false, "proceed even if a server could not follow the primary or start again")
 	cmd.Flags().BoolVar(&o.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
 	return c.withDryRun(c.confirmable(cmd))
 }

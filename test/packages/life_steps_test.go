@@ -118,8 +118,13 @@ func (l *life) awaitOtherPrimary(old string) {
 }
 
 func (l *life) restart() {
-	l.replacesEach(l.names(), "head -n 3 $DATA/postmaster.pid", func() {
-		l.command(l.oneOf(l.names()), documented(l.t, "administration.md", "Rolling restart", "pgproxy restart")+" --yes")
+	servers, option := l.names(), l.oneOf([]string{"", "", "--keep-primary", "NODE"})
+	if option == "NODE" {
+		option = l.oneOf(servers)
+		servers = []string{option}
+	}
+	l.replacesEach(servers, "head -n 3 $DATA/postmaster.pid", func() {
+		l.command(l.oneOf(l.names()), documented(l.t, "administration.md", "Rolling restart", "pgproxy restart")+" --yes "+option)
 	})
 }
 

@@ -73,10 +73,11 @@ var siteFaults = []fault{
 		return s.damaging(except(t.Hosts, t.host)...)
 	}},
 	{"restart", func(t target) injection {
+		command := [][]string{{"restart"}, {"restart", "--keep-primary"}}[t.random.IntN(2)]
 		return injection{
-			what: "an operator restarts all servers", part: "operator",
+			what: "an operator runs " + strings.Join(command, " "), part: "operator",
 			begin: func(ctx context.Context) error {
-				return errors.Join(t.operator.requireAgents(ctx), t.operator.run(ctx, t.host, "restart", "--yes"))
+				return errors.Join(t.operator.requireAgents(ctx), t.operator.run(ctx, t.host, append(command, "--yes")...))
 			},
 		}
 	}},

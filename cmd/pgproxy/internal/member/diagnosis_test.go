@@ -157,6 +157,8 @@ var provoke = map[string]func(*situation){
 		s.h1.Local.MoreSettings = cluster.Values{"hot_standby_feedback": "on"}
 		s.h2.Local.MoreSettings, s.h2.Local.Delayed = s.h1.Local.MoreSettings, true
 	},
+	"server_in_unit":     func(s *situation) { s.h1.ServerUnit = "postgresql.service" },
+	"restart_unfinished": func(s *situation) { s.state.Restart = &cluster.Restart{Since: time.Now(), Due: []string{"h2"}} },
 	"libraries_outdated": func(s *situation) { s.h2.Local.OldLibraries = []string{mark} },
 	"server_outdated": func(s *situation) {
 		s.deps.Managed, s.h2.Local.Server, s.h2.Local.Update = true, cluster.ServerStandby, &cluster.Update{Fault: mark}

@@ -37,12 +37,14 @@ type blockKeeper struct {
 	reload      func() error               // makes the server read its files again, if it runs
 	invalidLine func() (string, time.Time) // agent.Agent.InvalidHBALine
 	findEarlier func() string              // result of EarlierSetUp
+	findUnit    func() string              // value of cluster.Report.ServerUnit
 	marker      string                     // path of reloadDueFile
 	log         *slog.Logger
 
 	requests chan chan struct{}     // each is closed after an update
 	failure  atomic.Pointer[string] // error of the last update; nil after a success
 	earlier  atomic.Pointer[string] // last result of findEarlier; nil before the first update
+	unit     atomic.Pointer[string] // the same for findUnit
 
 	// Only run uses the remaining fields.
 	lastHosts  []string // addresses of the last update
@@ -68,7 +70,8 @@ func (m *member) newBlockKeeper() *blockKeeper {
 			}
 			return EarlierSetUp(m.running().Config, m.reloader.path)
 		},
-		marker: filepath.Join(m.cfg.DataDir, reloadDueFile), log: m.log, requests: make(chan chan struct{}),
+		findUnit: func() string { return unitToLeave("/", m.running().Config) },
+		marker:   filepath.Join(m.cfg.DataDir, reloadDueFile), log: m.log, requests: make(chan chan struct{}),
 	}
 }
 
@@ -119,6 +122,7 @@ func (k *blockKeeper) update(force bool) {
 	k.lastHosts, k.updatedAt = hosts, time.Now()
 	if !force {
 		k.earlier.Store(new(k.findEarlier()))
+		k.unit.Store(new(k.findUnit()))
 	}
 	file := k.file()
 	hasBlock, err := hbablock.Update(file, hosts, func() {

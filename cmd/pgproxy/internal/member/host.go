@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -37,6 +38,7 @@ func (m *member) completeReport(r *cluster.Report) {
 	}
 	if m.agent != nil {
 		r.HBAFault, r.EarlierSetUp = m.block.findings()
+		r.ServerUnit = *cmp.Or(m.block.unit.Load(), new(""))
 		r.Local = m.agent.Local()
 		m.addDisk(r.Local)
 	}

@@ -177,10 +177,25 @@ func (m *member) shutdownSwitchover(ctx context.Context, s *cluster.State, membe
 	default:
 		c.Target, err = m.chooseStandby(ctx, s, members)
 	}
+	if err == nil && !s.OnDisk(c.Backend) {
+		c.Unlogged = m.warnOfUnlogged(ctx) && s.Format >= cluster.Release140
+	}
 	if err == nil {
 		_, err = cluster.Apply(*s, c)
 	}
 	return c, err
+}
+
+// warnOfUnlogged logs the unlogged tables that a switchover empties, and reports whether there may be any.
+func (m *member) warnOfUnlogged(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, moveWait)
+	defer cancel()
+	tables, err := m.agent.UnloggedTables(ctx)
+	if len(tables) == 0 && err == nil {
+		return false
+	}
+	m.log.Warn("the switchover empties the unlogged tables", "tables", strings.Join(tables, ", "), "err", err)
+	return true
 }
 
 // diskPeer returns the other host of the DRBD disk, if it is available.

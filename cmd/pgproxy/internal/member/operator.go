@@ -86,7 +86,7 @@ func (m *member) newPgpool() *pgpool.Server {
 
 // operatorDeps returns the data and the commands of the cluster for the operator API, without credentials.
 func (s *stack) operatorDeps() pcp.Deps {
-	return pcp.Deps{
+	deps := pcp.Deps{
 		Member: s.cfg.Name, Managed: s.cfg.Failover.Mode == failover.ModeManaged, Patroni: s.cfg.FollowsPatroni(),
 		Name: s.name, NoBackends: func() bool { return !s.running.Load().HasMain() }, Retired: s.retired, Timers: s.cfg.Timers(),
 		StandbyCluster: func() bool { return s.patroni != nil && s.patroni.StandbyCluster() },
@@ -106,6 +106,10 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Stop: func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
 		Logger: s.log,
 	}
+	if s.name == pcp.MainCluster { // Only that cluster has agents.
+		s.member.addServerDeps(&deps)
+	}
+	return deps
 }
 
 func (s *stack) planTakeover(ctx context.Context) (pcp.TakeoverPlan, error) {

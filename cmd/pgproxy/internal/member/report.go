@@ -30,6 +30,9 @@ func (s *stack) report() cluster.Report {
 	}
 	r.Probes, r.Outcome, r.Patroni = s.probeResults(), s.outcome(), s.patroniReport()
 	r.AddressFaults = s.addressFaults()
+	if s.operator != nil {
+		r.RestartRun = s.operator.RestartRun()
+	}
 	r.FailingHooks, r.FailingHooksFor = s.hooks.Failing()
 	if faults := s.certificateFaults.Load(); faults != nil {
 		r.Certificates = *faults

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 
+	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/pcp"
 )
 
 var errNoAgent = errors.New("the member has no agent")
@@ -27,4 +29,25 @@ func (m *member) logicalSlots(ctx context.Context) ([]cluster.SlotState, error) 
 		return nil, errNoAgent
 	}
 	return m.agent.LogicalSlots(ctx)
+}
+
+// addServerDeps gives the operator API access to this host's server.
+func (m *member) addServerDeps(d *pcp.Deps) {
+	d.UnloggedTables, d.Defects, d.DescribeRestart = ofAgent(m, (*agent.Agent).UnloggedTables), ofAgent(m, (*agent.Agent).Defects), ofAgent(m, (*agent.Agent).DescribeRestart)
+	d.Reinstalled = func() string {
+		if m.agent == nil || m.reloader == nil {
+			return ""
+		}
+		return reinstalled(m.running().Agent, m.reloader.path)
+	}
+}
+
+// ofAgent binds a method to the member's agent, which may be missing.
+func ofAgent[T any](m *member, method func(*agent.Agent, context.Context) (T, error)) func(context.Context) (T, error) {
+	return func(ctx context.Context) (none T, err error) {
+		if m.agent == nil {
+			return none, errNoAgent
+		}
+		return method(m.agent, ctx)
+	}
 }

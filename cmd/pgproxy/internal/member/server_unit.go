@@ -8,6 +8,10 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 	"github.com/pgproxy/pgproxy/internal/volumes"
 )
@@ -37,6 +41,35 @@ func ServerService(root, dataDirectory string) string {
 func ServerUnit(root, dataDirectory string) string {
 	if unit := ServerService(root, dataDirectory); strings.HasPrefix(unit, "postgres") {
 		return unit
+	}
+	return ""
+}
+
+// unitToLeave returns the package's unit in which the server runs, if a restart by the agent would take it out of that.
+func unitToLeave(root string, c *configs.Config) string {
+	agentStartsIt := c.Failover.Mode == failover.ModeManaged && c.Agent.StartCommand == "" && c.Agent.Storage == nil
+	if unit := ServerService(root, c.Agent.DataDirectory); agentStartsIt && PackageUnit.MatchString(unit) {
+		return unit
+	}
+	return ""
+}
+
+// reinstalled says how the server's files show that Debian's cluster was dropped or created again after pgproxy init or
+// join, or returns "". path is the member's configuration file.
+func reinstalled(a *agent.Config, path string) string {
+	own, _ := readConfigText(path) // The reload reports a file that cannot be read.
+	config := serverConfigFile(a)
+	if !strings.HasPrefix(string(own), WrittenBy) || filepath.Dir(config) == filepath.Clean(a.DataDirectory) {
+		return "" // The agent has a copy of the files in the data directory.
+	}
+	if _, err := os.Stat(config); os.IsNotExist(err) {
+		return config + " does not exist"
+	}
+	start, _ := os.ReadFile(filepath.Join(filepath.Dir(config), "start.conf")) // Only Debian has the file.
+	hba := configuredHBAFile(a, serverSettings(a))
+	rules, err := inputlimit.ReadFile(hba, inputlimit.MaxFile)
+	if AutoStart.Match(start) && err == nil && !strings.Contains(string(rules), "pgproxy") && serverSettings(a)["listen_addresses"] == "" {
+		return "its files are the package's defaults, without listen_addresses or a rule for the other hosts in " + hba
 	}
 	return ""
 }

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/failover/agent"
 )
 
 func TestUnguardedUnit(t *testing.T) {
@@ -55,6 +57,33 @@ func TestBootRisks(t *testing.T) {
 		}
 		if got := strings.TrimPrefix(strings.Join(bootRisks(root, "/volume/data", root+"/postgresql.conf"), ", "), root); got != c.want {
 			t.Errorf("bootRisks with %q = %q, want %q", c, got, c.want)
+		}
+	}
+}
+
+func TestReinstalled(t *testing.T) {
+	for _, c := range []struct{ file, content, want string }{
+		{"start.conf", "auto", "the package's defaults"},
+		{"postgresql.conf", "", "does not exist"},
+		{"start.conf", "manual", ""},
+		{"postgresql.conf", "listen_addresses = '*'", ""},
+		{"pg_hba.conf", "host all pgproxy 10.0.0.1/32 scram-sha-256", ""},
+		{"pgproxy.yaml", "name: by-hand", ""},
+	} {
+		dir := t.TempDir()
+		files := map[string]string{"pgproxy.yaml": WrittenBy + "init", "start.conf": "auto", "postgresql.conf": "port = 5432", "pg_hba.conf": "local all all peer"}
+		files[c.file] = c.content
+		for name, content := range files {
+			if content == "" {
+				continue
+			}
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(content+"\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		a := &agent.Config{DataDirectory: t.TempDir(), ConfigFile: filepath.Join(dir, "postgresql.conf")}
+		if got := reinstalled(a, filepath.Join(dir, "pgproxy.yaml")); !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("with %q in %s, reinstalled() = %q, want %q", c.content, c.file, got, c.want)
 		}
 	}
 }

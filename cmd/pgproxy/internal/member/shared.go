@@ -256,7 +256,7 @@ func (m *member) reportShared(r *cluster.Report) {
 func (m *member) sharedDeps() *pcp.SharedDeps {
 	return &pcp.SharedDeps{
 		Current: m.sharedDocument, Assignment: configs.SharedAssignment, Values: configs.SharedValues, Text: configs.SharedText,
-		Check: m.checkShared, Try: m.tryShared,
+		Check: m.checkShared, Try: m.tryShared, Parse: m.parseShared,
 	}
 }
 
@@ -288,6 +288,13 @@ func (m *member) checkShared(ctx context.Context, doc *cluster.Shared) (warnings
 		warnings, err = append(warnings, m.agent.SharedWarnings(doc)...), m.agent.CheckShared(ctx, doc)
 	}
 	return warnings, err
+}
+
+func (m *member) parseShared(ctx context.Context, doc *cluster.Shared) error {
+	if m.agent == nil {
+		return errNoAgent
+	}
+	return m.agent.ParseShared(ctx, doc)
 }
 
 func (m *member) tryShared(ctx context.Context, doc *cluster.Shared) error {

@@ -26,9 +26,10 @@ const (
 // Leave implements pgproxy leave.
 type Leave struct {
 	Dialog
-	Local       bool // change only this host, because the cluster has already removed it or never admitted it
-	LoseSlots   bool // see pcp.SwitchoverOptions
-	AcceptPause bool // see pcp.SwitchoverOptions
+	Local         bool // change only this host, because the cluster has already removed it or never admitted it
+	LoseSlots     bool // see pcp.SwitchoverOptions
+	AcceptPause   bool // see pcp.SwitchoverOptions
+	AcceptDefects bool // see pcp.SwitchoverOptions
 }
 
 // leaving is the state of one run of pgproxy leave.

@@ -47,7 +47,7 @@ func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, leaverVi
 // complete adds the fields that leaverView.refusal needs.
 func (l *leaving) complete(ctx context.Context, local *pcp.Client, d *leaverView) (err error) {
 	if d.failover, err = failoverInEffect(ConfigFile); err == nil && d.cluster.Quorum {
-		d.plan, err = local.PlanLeave(ctx, d.backend)
+		d.plan, err = local.PlanLeave(ctx, d.backend, l.AcceptDefects)
 	}
 	return err
 }
@@ -119,7 +119,7 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 			plan.Heading += "\nWarning: no other host at the site " + d.self().Site + " can hold " + strings.Join(d.self().VIP, " and ") + ", so clients need another address unless another site lists it."
 		}
 		if d.server().Role == "primary" {
-			if err := l.addPause(ctx, &plan); err != nil {
+			if err := l.addPause(ctx, &plan, d.plan.Successor); err != nil {
 				return plan, err
 			}
 		}
@@ -167,8 +167,13 @@ func (l *leaving) switchAway(ctx context.Context, local *pcp.Client, d leaverVie
 	if d.server().Role != "primary" {
 		return nil
 	}
-	_, err := local.Switchover(ctx, d.plan.Successor, pcp.SwitchoverOptions{LoseSlots: l.LoseSlots, AcceptPause: l.AcceptPause}, l.showEvent)
+	_, err := local.Switchover(ctx, d.plan.Successor, l.switchoverOptions(), l.showEvent)
 	return err
+}
+
+// switchoverOptions accepts defects, because the plan has checked all servers except this one, which need not follow.
+func (l *leaving) switchoverOptions() pcp.SwitchoverOptions {
+	return pcp.SwitchoverOptions{LoseSlots: l.LoseSlots, AcceptPause: l.AcceptPause, AcceptDefects: true}
 }
 
 // showEvent prints the warnings and the progress of a switchover.
@@ -183,9 +188,9 @@ func (l *leaving) showEvent(e pcp.Event) error {
 }
 
 // addPause adds the expected pause of the switchover to the plan, or returns an error if it is too long.
-func (l *leaving) addPause(ctx context.Context, plan *Plan) error {
-	return l.withCluster(ctx, func(local *pcp.Client, d leaverView) error {
-		pause, err := local.PrepareSwitchover(ctx, d.plan.Successor, l.AcceptPause, l.showEvent)
+func (l *leaving) addPause(ctx context.Context, plan *Plan, successor string) error {
+	return l.withCluster(ctx, func(local *pcp.Client, _ leaverView) error {
+		pause, err := local.PrepareSwitchoverWith(ctx, successor, l.switchoverOptions(), l.showEvent)
 		plan.Heading += "\nFor the switchover, " + pause + "."
 		return err
 	})

@@ -29,6 +29,8 @@ type Deps struct {
 	Stamp      func() string               // identifies the installed program
 	Idle       func() bool                 // true if the server accepts queries, and no step or operation is running
 	Check      func(context.Context) error // fails if the server would not start again
+	// Limits returns the running limits, and those in the files if configured is true.
+	Limits func(ctx context.Context, configured bool) ([]cluster.Limit, error)
 }
 
 // Keeper follows an update from the replacement of the program until the server's restart.
@@ -42,6 +44,7 @@ type findings struct {
 	pid       int
 	update    cluster.Update
 	libraries []string
+	limits    []cluster.Limit
 	stamp     string
 	// noticed is when the program was first found replaced, and changed when the installation was last seen to continue.
 	noticed, changed, checked time.Time
@@ -61,11 +64,16 @@ func (k *Keeper) Run(ctx context.Context) {
 		if pid := k.deps.Postmaster(); pid != f.pid {
 			f = findings{pid: pid}
 		}
+		if f.limits == nil && k.deps.Idle() { // Only a restart changes the running values.
+			asking, cancel := context.WithTimeout(ctx, checkInterval)
+			f.limits, _ = k.deps.Limits(asking, false) // Unknown limits hold back the primary's restart.
+			cancel()
+		}
 		if k.deps.Replaced() {
 			k.follow(ctx, &f)
 		} else if time.Since(f.checked) >= checkInterval {
 			maps, _ := os.ReadFile(fmt.Sprintf("/proc/%d/maps", f.pid)) // The server may be stopped.
-			f = findings{pid: f.pid, libraries: oldLibraries(string(maps)), checked: time.Now()}
+			f = findings{pid: f.pid, limits: f.limits, libraries: oldLibraries(string(maps)), checked: time.Now()}
 		}
 		k.latest.Store(new(f))
 	}
@@ -91,7 +99,11 @@ func (k *Keeper) follow(ctx context.Context, f *findings) {
 		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 		defer cancel()
 		f.update = cluster.Update{Ready: true}
-		if err := k.deps.Check(ctx); err != nil {
+		err := k.deps.Check(ctx)
+		if err == nil {
+			f.limits, err = k.deps.Limits(ctx, true)
+		}
+		if err != nil {
 			f.update = cluster.Update{Fault: err.Error()}
 		}
 		f.checked = time.Now()
@@ -104,9 +116,9 @@ func (k *Keeper) Report(l *cluster.Local) {
 	switch f := k.latest.Load(); {
 	case f == nil || f.pid != k.deps.Postmaster():
 	case l.Update == nil:
-		l.OldLibraries = f.libraries
+		l.OldLibraries, l.Limits = f.libraries, f.limits
 	case !f.noticed.IsZero():
-		l.Update = new(f.update)
+		l.Update, l.Limits = new(f.update), f.limits
 		l.Update.For = time.Since(f.noticed)
 	}
 }

@@ -28,6 +28,7 @@ func TestKeeper(t *testing.T) {
 			Installing: func() bool { return before(10) },
 			Stamp:      func() string { return map[bool]string{true: "a", false: "b"}[before(13)] },
 			Idle:       func() bool { return before(40) || !before(45) },
+			Limits:     func(context.Context, bool) ([]cluster.Limit, error) { return []cluster.Limit{}, nil },
 			Check:      func(context.Context) error { return map[bool]error{true: errors.New("bad")}[before(30)] },
 		})
 		go k.Run(t.Context())
