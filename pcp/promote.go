@@ -370,10 +370,11 @@ func (s *Server) checkPromote(ctx context.Context, o nodeRequest) error {
 	if !s.deps.Managed {
 		return conflict("promote requires failover.mode: managed")
 	}
-	v, _ := s.deps.checkedView(ctx) // awaitAgents reports the error.
-	change := planned.Change{Kind: planned.Switchover, Target: node, AcceptDefects: o.AcceptDefects || node == v.State.Primary}
-	if !v.PrimaryWorks() {
-		change.Kind = planned.Rescue
+	v, _ := s.deps.view(ctx) // awaitAgents reports the error.
+	change := planned.Change{Kind: planned.Rescue, Target: node, AcceptDefects: o.AcceptDefects}
+	if v.PrimaryWorks() && node != v.State.Primary {
+		v, _ = s.deps.checkedView(ctx)
+		change.Kind = planned.Switchover
 	}
 	if err := mayBegin(v, change); err != nil {
 		return err

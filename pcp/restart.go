@@ -208,9 +208,10 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	if v.Slots, err = run.s.deps.currentSlots(ctx); err != nil && len(v.Slots) == 0 {
 		plan.Notes = slotWarnings(nil, err, "")
 	}
-	if v.State = state; run.r.out.keepAlive() != nil {
-		return plan, errClientGone
+	if err := run.r.out.keepAlive(); err != nil {
+		return plan, err
 	}
+	v.State = state // the one that servers describes
 	plan.Notes = append(plan.Notes, run.markDue(v, servers)...)
 	if plan.Steps, err = orderRestart(servers[0], run.rank(v, servers)); plan.Steps == nil {
 		plan.Steps = []RestartStep{}
@@ -254,9 +255,10 @@ func (run *restartRun) markDue(v planned.View, servers []*restartServer) (notes 
 		requested := !o.Pending && (!resumes || o.Node != "" || slices.Contains(state.Restart.Due, s.name))
 		if s.due = run.concerns(s.name) && (requested || s.outdated || len(s.Pending) > 0); s.due {
 			run.due = append(run.due, s.name)
-			if slices.ContainsFunc(readiness.Settings(readiness.Server{}), func(need readiness.Setting) bool { return slices.Contains(s.Pending, need.Name) }) {
-				run.repairs = append(run.repairs, s.name)
-			}
+		}
+		isPending := func(need readiness.Setting) bool { return slices.Contains(s.Pending, need.Name) }
+		if s.due && slices.ContainsFunc(readiness.Settings(readiness.Server{}), isPending) {
+			run.repairs = append(run.repairs, s.name)
 		}
 	}
 	for i := range state.Backends {

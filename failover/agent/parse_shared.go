@@ -25,8 +25,10 @@ func (a *Agent) ParseShared(ctx context.Context, doc *cluster.Shared) error {
 		return fmt.Errorf("check the settings: %w", err)
 	}
 	defer os.RemoveAll(dir)
-	if err := os.WriteFile(filepath.Join(dir, "postgresql.conf"), []byte(text), 0o600); err != nil {
-		return fmt.Errorf("check the settings: %w", err)
+	for name, content := range map[string]string{"postgresql.conf": text, "postgresql.auto.conf": ""} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
+			return fmt.Errorf("check the settings: %w", err)
+		}
 	}
 	_, err = a.server.ConfiguredValue(ctx, []string{"-D", dir}, "port")
 	return err

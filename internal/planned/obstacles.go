@@ -74,7 +74,8 @@ func (v View) lacks(c Change) (what, defect string) {
 // needs returns the abilities that c asks of a server.
 func (v View) needs(c Change, name string) (needs cluster.Ability) {
 	s, l := v.State, v.agent(name)
-	streams := slices.Contains(v.Streaming(), name) || s.UpStandby(name) != nil && l != nil && l.Streamed != 0
+	agentSeesStream := s.UpStandby(name) != nil && l != nil && l.Streamed != 0
+	streams := agentSeesStream || slices.Contains(v.Streaming(), name)
 	rejoins := name == s.Primary && c.Kind != Leave && !s.Shares(name, c.Target)
 	switch {
 	case name == c.Target:
@@ -92,11 +93,12 @@ func (v View) needs(c Change, name string) (needs cluster.Ability) {
 
 // counts reports whether a defect of the named server would outlast c.
 func (v View) counts(c Change, name string, d cluster.Defect) bool {
-	if slices.Contains(c.Repairs, name) && d.Peer == "" && d.Blocks&cluster.CanStart == 0 {
-		return false
+	if c.Kind == AutomaticRestart {
+		// An outdated program may refuse all logins, for which its restart is the cure. Update.Fault covers the start.
+		return d.Blocks == cluster.CanFollow && !v.Reports.Lacks(v.State, v.State.Primary, cluster.CanStart, "")
 	}
-	// An outdated program may refuse all logins, for which its restart is the cure. Update.Fault covers the start.
-	return c.Kind != AutomaticRestart || d.Blocks == cluster.CanFollow && !v.Reports.Lacks(v.State, v.State.Primary, cluster.CanStart, "")
+	mayBeRepaired := slices.Contains(c.Repairs, name) && d.Peer == "" && d.Blocks&cluster.CanStart == 0
+	return !mayBeRepaired
 }
 
 // RestartUnfinished reports whether an operator's run of pgproxy restart may still be continued. After a day, that is

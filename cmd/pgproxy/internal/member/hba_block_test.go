@@ -70,7 +70,7 @@ func (s *keptServer) keeper() *blockKeeper {
 			s.locked(func() { place, at = s.known, s.readAt })
 			return place, at
 		},
-		changed: func() <-chan struct{} { return nil }, file: s.file, findEarlier: func() string { return "" },
+		changed: func() <-chan struct{} { return nil }, file: s.file, findEarlier: func() string { return "" }, findUnit: func() string { return "" },
 		marker: filepath.Join(s.dir, reloadDueFile), log: slog.New(slog.DiscardHandler), requests: make(chan chan struct{}),
 	}
 }

@@ -87,7 +87,7 @@ func (d leaverView) refusal() error {
 	case 2*len(lost) >= len(others):
 		return fmt.Errorf("the remaining members would have no majority without %s; start the missing members, or remove them with pgproxy watchdog remove", strings.Join(lost, " and "))
 	case d.plan.Obstacle != "":
-		return errors.New(d.plan.Obstacle + "; nothing was changed")
+		return errors.New(d.plan.Obstacle)
 	case d.server().Name == "":
 		return nil
 	case !slices.ContainsFunc(d.nodes, func(n pcp.Node) bool { return n.Role == "primary" && n.Status == "up" }):
