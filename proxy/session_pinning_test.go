@@ -100,7 +100,7 @@ func TestPinned(t *testing.T) {
 		}
 	}
 	slices.Sort(pinned)
-	if got, want := strings.Join(pinned, " "), "LISTEN=1 WITH HOLD cursor=0 advisory lock=0 large statement=0 temporary table=0 unknown state=0"; got != want {
+	if got, want := strings.Join(pinned, " "), "LISTEN=1 WITH HOLD cursor=0 advisory lock=0 catalog load=0 large statement=0 temporary table=0 unknown state=0"; got != want {
 		t.Errorf("metric %s, want %s", got, want)
 	}
 }

@@ -344,7 +344,8 @@ var AllPins = []Pin{
 	{"LISTEN", "UNLISTEN *", pinListen, lb.EffectListen, "listen"},
 	{"advisory lock", "pg_advisory_unlock_all()", pinLock, lb.EffectSessionLock, "lock"},
 	{"WITH HOLD cursor", "CLOSE ALL", pinCursor, lb.EffectWithHold, "cursor"},
-	{"unknown state", "DISCARD ALL", pinUnknown | pinUnclassified | pinNeedsQuery, 0, ""},
+	{"unknown state", "DISCARD ALL", pinUnknown | pinNeedsQuery, 0, ""},
+	{"catalog load", "pgproxy has loaded the catalog", pinUnclassified, 0, ""},
 	{"large statement", "Close, DEALLOCATE or DISCARD ALL", 0, 0, ""},
 }
 

@@ -16,7 +16,7 @@ func TestUnclassifiedIsResolved(t *testing.T) {
 		p.want("known", p.step([]string{"Q SELECT f()"}, answer), true)
 		p.env.proof = 0 // the schema has changed
 		p.want("unknown", p.step([]string{"Q SELECT later()"}, answer), false)
-		if pins := p.core.Pins(); len(pins) != 1 || pins[0].Reason != "unknown state" {
+		if pins := p.core.Pins(); len(pins) != 1 || pins[0].Reason != "catalog load" {
 			t.Errorf("pinned by %v", pins)
 		}
 		p.want("still unknown", p.step([]string{"Q SELECT f()"}, answer), false)
