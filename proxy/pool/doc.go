@@ -40,8 +40,9 @@
 // waiter for the primary keeps its position in the queue across failovers (await_primary.go). While clients keep
 // giving up in a queue, its newest waiter is served first (departure.go). An urgent request passes the queue (urgent.go).
 //
-// The pool discovers the server's own limits from refused logins (server_refusal.go). When the server is
-// short of slots, the pool closes idle connections for the benefit of the server's other clients (slots.go).
+// The pool discovers the server's own limits from refused logins (server_refusal.go), and remembers that the
+// server was full (ceiling.go). When the server is short of slots, the pool closes idle connections for the benefit of
+// the server's other clients (slots.go).
 //
 // An address may lead to different servers over time, or for each connection (servers.go).
 //

@@ -139,6 +139,7 @@ type backendPool struct {
 	suspectSince   time.Time      // time of the connection loss that started the last liveness check
 	check          *livenessCheck // liveness check in progress, or nil
 	lastClosed     time.Time      // when a connection was last closed; the server frees its slot shortly afterwards
+	ceiling        ceiling
 }
 
 // grant is the result of a wait: an idle connection, permission to open a new one, or an error.

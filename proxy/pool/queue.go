@@ -161,7 +161,7 @@ func (bp *backendPool) dispatch() (out []*BackendConn) {
 		bp.leaveUserPool(w, up)
 		bp.reserve(w, up)
 	}
-	bp.startLogins()
+	bp.startLogins(&out)
 	return out
 }
 
@@ -181,14 +181,17 @@ func (bp *backendPool) nextQueue() (up *userPool) {
 }
 
 // startLogins starts pending logins, up to pool.connects at a time. While the primary is not accepting
-// logins, it starts only one per retry interval.
-func (bp *backendPool) startLogins() {
+// logins, it starts only one per retry interval. It appends the idle connections that must make room to out.
+func (bp *backendPool) startLogins(out *[]*BackendConn) {
 	for bp.logins.Len() > 0 && bp.opening < max(bp.parent.mu.cfg.Connects, 1) {
 		w := bp.logins.Front().Value.(*Waiter)
 		if bp.backoff.active && !bp.backoff.allowAttempt(bp.parent.mu.cfg.Retry) {
 			return
 		}
 		up := bp.userPool(w.request.User)
+		if up.refusal == nil { // otherwise mayExceedServerLimit has made room
+			bp.stayBelowCeiling(out)
+		}
 		bp.dequeue(w)
 		// dequeue freed the capacity that was reserved for w. Reserve it again for the new connection.
 		bp.addReservation(up)

@@ -25,7 +25,8 @@ import (
 //     Retry).
 //
 // Refusals are the pool's only source of these limits, so each user pool discovers them separately. Other
-// programs and other pgproxy processes may occupy and free slots at any time.
+// programs and other pgproxy processes may occupy and free slots at any time. ceiling.go spares the other user
+// pools a refusal because of max_connections.
 
 // limitScope identifies the server limit that caused a login to be refused.
 type limitScope uint8
@@ -107,6 +108,9 @@ func (bp *backendPool) handleRefusal(up *userPool, err error, starting bool) (ag
 	scope := limitNone
 	if refused != nil {
 		scope = scopeOf(refused.Code, refused.Routine())
+	}
+	if scope == limitServer && !up.key.Replication { // replication has its own slots
+		bp.noteServerFull()
 	}
 	if up.key.Replication || scope == limitNone && !blocksOnlyNewLogins(err) {
 		return false

@@ -34,6 +34,7 @@ func (p *Pool) KeepRoom(backend string, slots, free int) {
 		free = max(free, 0)
 		if free > 0 {
 			bp.retrySlotRefusals()
+			bp.raiseCeiling(free)
 		}
 		age := idleAgeWhenLow
 		if free == 0 {

@@ -22,7 +22,7 @@ func (p *Pool) warm() {
 				continue
 			}
 			for _, up := range bp.users {
-				for up.lastRequest != nil && up.lastUsed.After(limit) && bp.belowMinIdle(up) && bp.opening < p.mu.cfg.Connects {
+				for up.lastRequest != nil && up.lastUsed.After(limit) && bp.belowMinIdle(up) && bp.opening < p.mu.cfg.Connects && !bp.atCeiling() {
 					bp.addReservation(up)
 					bp.opening++
 					up.warming++
