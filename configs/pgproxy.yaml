@@ -316,9 +316,9 @@ balance:
   # no rules.
   #redirects:
     #- {user: "report_.*", database: "", application: "", to: standby}
-  # How often pgproxy reloads a database's functions and relations. A schema change triggers a
-  # reload immediately. In a database without pgproxy's event trigger, the interval is at most
-  # 10s. Range: 100ms to 24h.
+  # How often pgproxy checks whether a database's functions and relations have changed. A reported
+  # schema change triggers a reload immediately. In a database without pgproxy's event trigger, or
+  # beyond the 16 watched ones, the interval is at most 10s. Range: 100ms to 24h.
   catalog_refresh: 1m
   # The memory for cached statement classifications, in bytes. Range: 65536 to 1073741824.
   cache_size: 16777216

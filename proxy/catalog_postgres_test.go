@@ -73,6 +73,7 @@ func TestStateBeforeTheCatalog(t *testing.T) {
 	var attempts uint64
 	l := newShared(t, func(cfg *Config, s *Server) {
 		if onePerConnection(cfg); s != nil {
+			alwaysLoad(s)
 			s.cluster.Catalogs.Load = func(ctx context.Context, database string) (*lb.Catalog, bool, error) {
 				loads.Lock()
 				defer loads.Unlock()

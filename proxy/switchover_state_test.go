@@ -27,6 +27,7 @@ func testDrainAwaitsSessionState(t *testing.T, mode pool.Mode) {
 	l := newLeased(t, 0, func(cfg *Config, s *Server) {
 		cfg.Pool.Mode, cfg.Hold.Drain = mode, time.Hour
 		if s != nil {
+			alwaysLoad(s)
 			s.cluster.Catalogs.Load = func(ctx context.Context, database string) (*lb.Catalog, bool, error) {
 				loads.Lock()
 				defer loads.Unlock()

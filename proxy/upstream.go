@@ -170,6 +170,10 @@ func (u *Upstream) Drained() uint64 { return u.switchoverDrain.done.Load() }
 // and all connections to it are closed, including those that were being opened (rule S2 in docs/dev/safety.md).
 func (u *Upstream) BarrierAcknowledged() uint64 { return u.cluster.Pools.BarrierAcknowledged() }
 
+// DatabasesBeyondLimit returns the number of databases in use that are not watched for schema changes, because too many
+// others are.
+func (u *Upstream) DatabasesBeyondLimit() int { return u.cluster.Catalogs.BeyondLimit() }
+
 // Notices returns messages for the operator. They name the databases whose schema changes are not reported or in
 // which pool.prepare has no effect, and the clients that the built-in HBA rules have refused.
 func (u *Upstream) Notices() []string {

@@ -19,6 +19,7 @@ const CatalogTimeout = 30 * time.Second
 type catalogCache struct {
 	builtins   *lb.Builtins
 	byDatabase sync.Map // maps a database name to its *cachedCatalog
+	commits    commitsSample
 }
 
 // cachedCatalog is the last catalog snapshot of one database. Only one goroutine may use it at a time.
@@ -27,6 +28,8 @@ type cachedCatalog struct {
 	// discarded when this value changes.
 	server   string
 	snapshot lb.Snapshot
+	catalog  *lb.Catalog // the result of the last reload; nil if that has failed
+	version  catalogVersion
 }
 
 // ForgetCatalog drops the cached catalog snapshot of a database.
@@ -74,6 +77,7 @@ const serverQuery = "SELECT (" + lb.ServerQuery + "), extract(epoch FROM pg_post
 // marking newer rows all-visible. The transaction therefore only transfers rows, and the catalog is built
 // after it has ended.
 func (r *catalogCache) reload(ctx context.Context, conn *pgx.Conn, k *cachedCatalog) (*lb.Catalog, error) {
+	k.catalog = nil
 	var server, run string
 	if err := conn.QueryRow(ctx, serverQuery).Scan(&server, &run); err != nil {
 		return nil, fmt.Errorf("identify server: %w", err)
@@ -83,10 +87,12 @@ func (r *catalogCache) reload(ctx context.Context, conn *pgx.Conn, k *cachedCata
 		to := conn.Config()
 		k.server, k.snapshot = server, lb.Snapshot{Builtins: r.builtins, Server: fmt.Sprintf("%s %d %s", to.Host, to.Port, run)}
 	}
-	// Prepare the query outside the transaction. Parsing it fills the caches of the new server process, which
-	// takes longer than running it.
-	if _, err := conn.Prepare(ctx, lb.ListQuery, lb.ListQuery); err != nil {
-		return nil, fmt.Errorf("list catalog: %w", err)
+	// Prepare the queries outside the transaction. Parsing them fills the caches of the new server process, which
+	// takes longer than running them.
+	for _, sql := range []string{lb.ListQuery, lb.VersionQuery} {
+		if _, err := conn.Prepare(ctx, sql, sql); err != nil {
+			return nil, fmt.Errorf("list catalog: %w", err)
+		}
 	}
 	found, err := k.transfer(ctx, conn)
 	if err != nil {
@@ -98,11 +104,12 @@ func (r *catalogCache) reload(ctx context.Context, conn *pgx.Conn, k *cachedCata
 			rows[i] = lb.Row{}
 		}
 	}
-	return k.snapshot.Catalog(), nil
+	k.catalog = k.snapshot.Catalog()
+	return k.catalog, nil
 }
 
 // transfer fetches the rows that are missing from the snapshot and returns them by kind. It uses one
-// transaction, so that the rows are consistent.
+// transaction, so that the rows are consistent with each other and with k.version, which it sets.
 func (k *cachedCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte][]lb.Row, error) {
 	// The planner overestimates the subqueries, and compiling them would take longer than running them.
 	tx, err := conn.BeginTx(ctx, pgx.TxOptions{BeginQuery: "begin isolation level repeatable read read only; set local jit = off"})
@@ -110,6 +117,10 @@ func (k *cachedCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte]
 		return nil, fmt.Errorf("begin: %w", err)
 	}
 	defer func() { _ = tx.Rollback(ctx) }()
+	k.version.loadBy = nextFullLoad()
+	if err := tx.QueryRow(ctx, lb.VersionQuery).Scan(&k.version.commits, &k.version.schema); err != nil {
+		return nil, fmt.Errorf("read the catalog's version: %w", err)
+	}
 	listed, err := collect(ctx, tx, lb.ListQuery, nil, func(l *lb.ListedRow) []any {
 		return []any{&l.Kind, &l.OID, &l.Sub, &l.Version, &l.Of, &l.To}
 	})

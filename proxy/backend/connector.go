@@ -99,6 +99,7 @@ func New(r *Rules, deps Deps) *Connector {
 		deps.Names = hostnames.New(deps.Log)
 	}
 	c := &Connector{Patience: time.Second, deps: deps, catalogs: catalogCache{builtins: deps.Builtins}}
+	c.catalogs.commits.turn = make(chan struct{}, 1)
 	c.rules.Store(r)
 	c.handshakes = cpulimit.New(runtime.GOMAXPROCS(0) / 2)
 	c.monitor = newMonitor(c)

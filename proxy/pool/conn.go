@@ -69,6 +69,8 @@ type BackendConn struct {
 	// pinned is true while a session keeps the connection between transactions. It is then counted in
 	// userPool.pinned.
 	pinned bool
+	// askFailed is true if the query of Pool.Ask has failed here. Repeating it would fill the server log.
+	askFailed bool
 
 	// closedFor is the LoginReason for which the connection was closed. The zero value means that no reason
 	// was given.

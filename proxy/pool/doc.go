@@ -9,6 +9,7 @@
 //	AcquireExact             acquires the connection that the caller used before
 //	NewWaiter                creates a Waiter, which waits in the queue without a goroutine
 //	Exchange                 replaces an unsuitable connection with another one
+//	Ask                      borrows an idle connection for one of pgproxy's own queries
 //	Release                  returns a connection to the pool; LeasedConn.Close closes it instead
 //	Run                      follows changes of the cluster state and closes expired connections
 //

@@ -155,7 +155,7 @@ func reset(c *BackendConn, tx byte) error {
 		out = pgwire.AppendQuery(out, "ROLLBACK")
 		answers++
 	}
-	failed, err := roundTrip(c, pgwire.AppendQuery(out, "DISCARD ALL"), answers)
+	failed, err := roundTrip(c, pgwire.AppendQuery(out, "DISCARD ALL"), answers, nil)
 	switch {
 	case err != nil:
 		return fmt.Errorf("reset: %w", err)
@@ -170,15 +170,15 @@ func reset(c *BackendConn, tx byte) error {
 // absorbCancel sends an empty query so that the server process consumes a pending cancel signal. An error
 // response to that query is ignored.
 func absorbCancel(c *BackendConn) error {
-	if _, err := roundTrip(c, pgwire.AppendQuery(nil, ""), 1); err != nil {
+	if _, err := roundTrip(c, pgwire.AppendQuery(nil, ""), 1, nil); err != nil {
 		return fmt.Errorf("absorb a cancel request: %w", err)
 	}
 	return nil
 }
 
 // roundTrip sends queries and reads the responses. answers is the number of ReadyForQuery messages to wait
-// for. failed is the message of the last error that the server reported.
-func roundTrip(c *BackendConn, queries []byte, answers int) (failed string, err error) {
+// for. failed is the message of the last error that the server reported. If see is not nil, it is called with each message.
+func roundTrip(c *BackendConn, queries []byte, answers int, see func(typ byte, body []byte)) (failed string, err error) {
 	if err := c.SetDeadline(time.Now().Add(resetTimeout)); err != nil {
 		return "", err
 	}
@@ -190,6 +190,9 @@ func roundTrip(c *BackendConn, queries []byte, answers int) (failed string, err 
 		typ, body, err := pgwire.ReadMessage(c, &buf, maxResetMessage)
 		if err != nil {
 			return "", err
+		}
+		if see != nil {
+			see(typ, body)
 		}
 		switch typ {
 		case pgwire.ErrorResponse:

@@ -37,6 +37,7 @@ type server struct {
 	// unshared is the number of prepared statements that must be closed before another session gets the
 	// connection.
 	unshared int
+	hasCheck bool // see ConnState.HasCheck
 	// parseSettingsDiffer is true if a setting that affects parsing, such as search_path, may have changed on
 	// this connection and the session has not recorded the change yet.
 	parseSettingsDiffer bool
@@ -230,7 +231,7 @@ func (s *server) beginUse(slot Slot, a Attachment, out *Output) {
 		names: s.names, shared: s.shared, uses: s.uses, settings: s.settings, custom: s.custom, sendsWarnings: s.sendsWarnings, hidesWarnings: s.hidesWarnings,
 		residue: s.residue, inherited: s.inherited, proof: s.proof, proven: s.proven, path: s.path, inheritsTypes: s.path != "",
 		plans:     cachedPlans{made: s.plans.made, inherited: s.plans.made, parseKey: s.plans.parseKey},
-		responses: s.responses[:0], writes: s.writes[:0],
+		responses: s.responses[:0], writes: s.writes[:0], hasCheck: s.hasCheck,
 	}
 	if s.run == 0 {
 		s.run = a.ID | unknownRun

@@ -138,13 +138,18 @@ func (s *server) leastRecentlyUsed() (name string) {
 	return name
 }
 
+// HasCheck reports whether the connection has the statement that the pool prepares for checking the schema. NoteCheck records
+// that it has.
+func (state *ConnState) HasCheck() bool { return state.hasCheck }
+func (state *ConnState) NoteCheck()     { state.hasCheck = true }
+
 // deallocated records that the server has dropped the named statement, or all named statements if name is "".
 // Statements created by later messages in flight are kept.
 func (s *server) deallocated(name string) {
 	s.undoVersions()
 	if name == "" {
 		s.names, s.shared = nil, nil
-		s.unshared = 0
+		s.unshared, s.hasCheck = 0, false
 	} else {
 		s.setVersion(name, 0)
 	}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/lb"
-	"github.com/pgproxy/pgproxy/proxy/backend"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 )
 
@@ -19,14 +18,21 @@ type Cache struct {
 	// Load reads the catalog of a database. It returns the previous *lb.Catalog if nothing has changed.
 	// behind is true if the catalog came from a standby, which may not have replayed the latest DDL. Calls
 	// for the same database never overlap.
-	Load    func(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error)
+	Load func(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error)
+	// Check returns the last result of Load if it can confirm, without a login to the database, that it has all DDL from
+	// before since. Otherwise it returns nil. If borrow is true, it may use a pooled connection. Calls for the same
+	// database overlap neither each other nor those of Load.
+	Check   func(ctx context.Context, database string, since time.Time, borrow bool) (*lb.Catalog, error)
 	refresh atomic.Int64  // balance.catalog_refresh, as a time.Duration
 	memory  atomic.Int64  // balance.catalog_memory, in bytes
+	expire  atomic.Bool   // the argument of the last Tick
 	grown   notify.Signal // set when a catalog has grown or the memory limit may have changed
 	log     *slog.Logger
 	// loadRequests queues the databases whose catalog must be loaded. If the queue is full, the request is
 	// dropped, and the next statement in that database repeats it.
 	loadRequests chan *Entry
+	// A periodic load needs one of periodicLoads before it may wait for one of loads.
+	loads, periodicLoads, checks places
 	// Watch is called periodically while a database is in use. It reports whether a connection is listening
 	// for DDL in that database, or is about to. It does not block.
 	Watch func(*Entry) bool
@@ -58,7 +64,7 @@ type Schema struct {
 type Trust uint8
 
 const (
-	// TrustUnwatched means that DDL in this database is not reported, so the catalog is reloaded
+	// TrustUnwatched means that DDL in this database is not reported, so the catalog is refreshed
 	// periodically.
 	TrustUnwatched Trust = iota
 	// TrustProven means that a connection has been listening for DDL since before the catalog was loaded, and
@@ -67,6 +73,8 @@ const (
 	// TrustListenerLost means that the connection that listened for DDL has ended, so DDL may have gone
 	// unnoticed. A new connection is expected soon.
 	TrustListenerLost
+	// TrustExpired means that DDL in this database is not reported, and that the catalog is older than maxAge.
+	TrustExpired
 	// TrustChanged means that DDL has run since the catalog was loaded.
 	TrustChanged
 	// TrustNewSettings means that DDL has run since the catalog was loaded, and that it may have added code
@@ -75,8 +83,8 @@ const (
 	TrustNewSettings
 )
 
-// Outdated reports whether DDL is known to have run since the catalog was loaded.
-func (t Trust) Outdated() bool { return t >= TrustChanged }
+// Outdated reports whether DDL must be assumed to have run since the catalog was loaded.
+func (t Trust) Outdated() bool { return t >= TrustExpired }
 
 // MayMissSettings reports whether the database may have new code that changes session settings, such as a
 // function that runs SET, which the cached catalog does not know about.
@@ -94,6 +102,9 @@ type Entry struct {
 	database     string
 	current      atomic.Pointer[Schema] // never nil; replaced only while mu is held
 	lastAttempt  atomic.Int64           // monotonic time at which the last load attempt ended
+	lastDuration atomic.Int64           // duration of that attempt
+	confirmed    atomic.Int64           // monotonic time up to which the catalog is known to have all DDL
+	used         atomic.Bool            // a session has relied on the catalog since the last refresh began
 	queued       atomic.Bool
 	firstAttempt chan struct{} // closed after the first load attempt
 	watchStarted chan struct{} // closed when the first attempt to listen for DDL has succeeded or failed
@@ -117,10 +128,14 @@ type Entry struct {
 	loading atomic.Pointer[chan struct{}]
 
 	loadAwaited notify.Signal // set when a session waits for the next load attempt, to make it start sooner
+	hurry       notify.Signal // set when the next or the pending refresh is urgent
 
 	mu struct {
 		sync.Mutex
 		changes uint64 // number of DDL notifications so far
+		// lastDDL is the value that changes had after the last call of Invalidate. installed is its value at the start of
+		// the last successful refresh.
+		lastDDL, installed uint64
 		// newSettings is the value that changes had after the last DDL that may have added code that changes
 		// session settings.
 		newSettings uint64
@@ -129,15 +144,11 @@ type Entry struct {
 		waiters     map[Waiter]struct{} // sessions to recheck after the next load attempt
 	}
 
-	// The queued flag acts as a lock for the following fields: only the goroutine that handles the queued
-	// load may use them.
-	failures     int           // consecutive failed load attempts
-	lastDuration time.Duration // duration of the last load attempt
+	// The queued flag acts as a lock for failures: only the goroutine that handles the queued load may use it.
+	failures int // consecutive failed load attempts
 }
 
 const (
-	// maxCatalogLoads limits the number of catalogs that are loaded concurrently.
-	maxCatalogLoads = 2
 	// minLoadInterval is the usual minimum time between two loads of one catalog. The interval doubles with
 	// each failure, at most six times.
 	minLoadInterval = 250 * time.Millisecond
@@ -150,9 +161,6 @@ const (
 	ddlDebounce = 5 * time.Millisecond
 	// catalogWait is how long the first sessions of a database wait for its catalog to be loaded.
 	catalogWait = 2 * time.Second
-	// unwatchedRefresh is the age at which a catalog is reloaded if DDL in its database is not reported. A
-	// shorter balance.catalog_refresh takes precedence.
-	unwatchedRefresh = 10 * time.Second
 	// maxListenerGap is how long pgproxy expects a lost connection that listened for DDL to be reopened.
 	// During that time the catalog's trust level is TrustListenerLost.
 	maxListenerGap = 10 * time.Second
@@ -166,6 +174,8 @@ const (
 func NewCache(cfg lb.Config, load func(context.Context, string) (*lb.Catalog, bool, error), log *slog.Logger) *Cache {
 	c := &Cache{Load: load, log: log, loadRequests: make(chan *Entry, 256), Watch: func(*Entry) bool { return false }, OnForget: func(string) {}}
 	c.grown, c.Mark = notify.NewSignal(), func() uint64 { return 0 }
+	c.Check = func(context.Context, string, time.Time, bool) (*lb.Catalog, error) { return nil, nil }
+	c.loads, c.periodicLoads, c.checks = make(places, maxCatalogLoads), make(places, maxCatalogLoads-1), make(places, maxChecks)
 	c.Configure(cfg)
 	return c
 }
@@ -179,7 +189,8 @@ func (c *Cache) Configure(cfg lb.Config) {
 
 // Add creates the entry of a database, without loading its catalog. It must be called only once for each name.
 func (c *Cache) Add(database string) *Entry {
-	d := &Entry{cache: c, database: database, firstAttempt: make(chan struct{}), watchStarted: make(chan struct{}), loadAwaited: notify.NewSignal()}
+	d := &Entry{cache: c, database: database, firstAttempt: make(chan struct{}), watchStarted: make(chan struct{})}
+	d.loadAwaited, d.hurry = notify.NewSignal(), notify.NewSignal()
 	d.current.Store(&Schema{Version: 1})
 	d.lastUsed.Store(math.MinInt64 / 2) // far in the past, so the database counts as unused
 	c.mu.Lock()
@@ -196,6 +207,16 @@ func (c *Cache) entries() []*Entry {
 
 // Current returns the current schema. Unlike Get, it does not count as a use of the database.
 func (d *Entry) Current() *Schema { return d.current.Load() }
+
+// Use is like Current, for a session that may rely on earlier verdicts instead of calling Get. It keeps the catalog from
+// expiring.
+func (d *Entry) Use() *Schema {
+	s := d.current.Load()
+	if s.Trust != TrustProven && !d.used.Load() {
+		d.used.Store(true)
+	}
+	return s
+}
 
 // Attempts returns the number of attempts to load the catalog, including failed ones.
 func (d *Entry) Attempts() uint64 { return d.attempts.Load() }
@@ -244,6 +265,7 @@ func (d *Entry) AwaitFirstLoad(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
+	d.hurry.Set()
 	d.RequestLoad()
 	select {
 	case <-d.firstAttempt:
@@ -253,7 +275,7 @@ func (d *Entry) AwaitFirstLoad(ctx context.Context) {
 
 // Get returns the current schema without blocking. It requests a reload if the catalog is old or outdated.
 func (d *Entry) Get(now int64) *Schema {
-	s := d.current.Load()
+	s := d.Use()
 	refresh := d.cache.refresh.Load()
 	if s.Trust != TrustProven {
 		refresh = min(refresh, int64(unwatchedRefresh))
@@ -292,6 +314,7 @@ func (d *Entry) publish(s Schema) {
 func (d *Entry) Replace(cat *lb.Catalog, t Trust) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	d.confirmed.Store(monotonic.Now())
 	d.publish(Schema{Catalog: cat, Trust: t})
 }
 
@@ -301,7 +324,9 @@ func (d *Entry) Replace(cat *lb.Catalog, t Trust) {
 func (d *Entry) Invalidate(newSettings bool) {
 	d.mu.Lock()
 	d.outdate(newSettings)
+	d.mu.lastDDL = d.mu.changes
 	d.mu.Unlock()
+	d.hurry.Set()
 	d.wake()
 	d.RequestLoad()
 }
@@ -347,6 +372,10 @@ func (d *Entry) setListener(connection uint64) {
 	if woke {
 		d.outdate(true)
 		d.loadAwaited.Set()
+		d.hurry.Set()
+	}
+	if d.current.Load().Trust == TrustProven {
+		d.confirmed.Store(monotonic.Now())
 	}
 	if s := *d.current.Load(); !s.Trust.Outdated() && s.Trust != d.unprovenTrust() {
 		s.Trust = d.unprovenTrust()
@@ -367,20 +396,10 @@ func (d *Entry) listenerAbsent() {
 	d.setListener(0)
 }
 
-// unprovenTrust returns the trust level of a catalog that was loaded while DDL could go unnoticed. d.mu must
-// be held.
-func (d *Entry) unprovenTrust() Trust {
-	if time.Now().Before(d.mu.gapUntil) {
-		return TrustListenerLost
-	}
-	return TrustUnwatched
-}
-
 // Run loads the requested catalogs until ctx is canceled.
 func (c *Cache) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	loads := make(chan struct{}, maxCatalogLoads)
 	wg.Go(func() { c.limitMemory(ctx) })
 	for {
 		select {
@@ -389,16 +408,10 @@ func (c *Cache) Run(ctx context.Context) {
 		case d := <-c.loadRequests:
 			// The d.queued flag ensures that each database has at most one load pending or running.
 			wg.Go(func() {
-				if !d.awaitLoadInterval(ctx) {
-					return
-				}
-				select {
-				case loads <- struct{}{}:
-					c.update(ctx, d)
-					<-loads
-					// Waking the sessions may write to their clients, so the load slot is released first.
+				if d.awaitLoadInterval(ctx) {
+					(&refresh{Entry: d}).run(ctx)
+					// Waking the sessions may write to their clients, so run has released its places first.
 					d.recheckWaiters()
-				case <-ctx.Done():
 				}
 			})
 		}
@@ -423,6 +436,7 @@ func (d *Entry) RecheckAfterLoad(s Waiter) {
 	}
 	d.mu.waiters[s] = struct{}{}
 	d.mu.Unlock()
+	d.hurry.Set()
 	d.RequestLoad()
 	d.loadAwaited.Set()
 }
@@ -441,7 +455,7 @@ func (d *Entry) recheckWaiters() {
 
 // loadInterval returns the minimum time between the last load attempt and the next.
 func (d *Entry) loadInterval() time.Duration {
-	return min(max(minLoadInterval, 4*d.lastDuration), maxLoadInterval) << min(d.failures, 6)
+	return min(max(minLoadInterval, 4*time.Duration(d.lastDuration.Load())), maxLoadInterval) << min(d.failures, 6)
 }
 
 // awaitLoadInterval delays a catalog load until loadInterval has passed since the last attempt. If a session
@@ -462,84 +476,11 @@ func (d *Entry) awaitLoadInterval(ctx context.Context) bool {
 			return true
 		case <-awaited:
 			awaited = nil
-			gap.Reset(max(ddlDebounce, min(d.lastDuration, maxLoadInterval)<<min(d.failures, 6)-since()))
+			gap.Reset(max(ddlDebounce, min(time.Duration(d.lastDuration.Load()), maxLoadInterval)<<min(d.failures, 6)-since()))
 		case <-ctx.Done():
 			return false
 		}
 	}
-}
-
-// update loads the catalog of one database and records the result.
-func (c *Cache) update(ctx context.Context, d *Entry) {
-	d.mu.Lock()
-	// Remember the number of DDL notifications and the listening connection. If either changes during the
-	// load, the result may be missing some DDL.
-	changes, listening := d.mu.changes, d.mu.listening
-	d.mu.Unlock()
-	within, done := context.WithTimeout(ctx, backend.CatalogTimeout)
-	defer done()
-	again, began := false, monotonic.Now()
-	reading := make(chan struct{})
-	d.loading.Store(&reading)
-	cat, behind, err := c.Load(within, d.database)
-	d.loading.Store(nil)
-	close(reading)
-	switch {
-	case err == nil:
-		d.failures = 0
-		again = !d.install(cat, behind, changes, listening)
-		d.loads.Add(1)
-	case backend.NoDatabase(err): // no warning; clients of the database get the server's own error
-		d.failures++
-		d.forget()
-	case ctx.Err() == nil:
-		d.failures++
-		if d.failures&(d.failures-1) == 0 { // log only failures 1, 2, 4, 8, ...
-			c.log.Warn("cannot load the catalog; reads in this database go to the primary, and session state that triggers or defaults create can be lost",
-				"database", d.database, "failures", d.failures, "error", err)
-		}
-	}
-	now := monotonic.Now()
-	d.lastDuration = time.Duration(now - began)
-	d.failing.Store(d.failures >= 2)
-	d.attempts.Add(1)
-	if d.lastAttempt.Swap(now) == 0 {
-		close(d.firstAttempt)
-	}
-	d.queued.Store(false)
-	if again {
-		d.RequestLoad() // reload now, so that the next statement finds a current catalog
-	} else {
-		d.finishResume()
-	}
-}
-
-// install publishes a newly loaded catalog. changes is the number of DDL notifications when the load began,
-// and listening is the ID of the connection that listened for DDL then. If either has changed since, install
-// returns false, and another load is needed.
-//
-// behind is true if the catalog came from a standby. Such a catalog never gets TrustProven, because the
-// standby may not have replayed DDL that was reported before the load.
-func (d *Entry) install(cat *lb.Catalog, behind bool, changes, listening uint64) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	old := *d.current.Load()
-	now := Schema{Catalog: cat, Version: old.Version, Round: old.Round, Trust: d.unprovenTrust()}
-	switch {
-	case d.mu.newSettings > changes || d.state.Load() != awake:
-		now.Trust = TrustNewSettings
-	case d.mu.changes > changes:
-		now.Trust = TrustChanged
-	case !behind && listening != 0 && listening == d.mu.listening:
-		now.Trust, d.mu.gapUntil = TrustProven, time.Time{}
-	}
-	if now != old {
-		d.publish(now)
-	}
-	if cat.Size() > old.Catalog.Size() {
-		d.cache.grown.Set()
-	}
-	return !now.Trust.Outdated() && listening == d.mu.listening
 }
 
 // unused reports whether no session has used the database for watchIdle.

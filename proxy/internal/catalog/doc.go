@@ -3,6 +3,7 @@
 //
 // A [Cache] has one [Entry] for each database and reloads it in the background. A [Watch] listens for the
 // notifications of the event triggers ([TriggerSQL]), so that DDL from any source invalidates the entry.
+// A database without a listener is checked for changes periodically (refresh.go).
 // [Trust] says how far a session may rely on the copy. [Watch.CloseIdle] closes the connections to databases
 // without sessions, whose copies then count as outdated.
 //

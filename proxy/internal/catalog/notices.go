@@ -44,12 +44,35 @@ func (w *Watch) setProblem(d *Entry, problem watchProblem) {
 // Unwatched reports whether pgproxy has found that it cannot learn of the schema changes in the database.
 func (d *Entry) Unwatched() bool { return watchProblem(d.problem.Load()) > watchOK }
 
+// lacksListener reports whether the database is not watched because its listener would need a place or a connection slot.
+func (d *Entry) lacksListener() bool {
+	problem := watchProblem(d.problem.Load())
+	return problem == watchLimitReached || problem == watchNoRoom
+}
+
+// BeyondLimit reports whether the database is in use, but is not watched because too many others are.
+func (d *Entry) BeyondLimit() bool {
+	return watchProblem(d.problem.Load()) == watchLimitReached && !d.unused()
+}
+
+// BeyondLimit returns the number of databases for which Entry.BeyondLimit is true.
+func (c *Cache) BeyondLimit() (n int) {
+	for _, d := range c.entries() {
+		if d.BeyondLimit() {
+			n++
+		}
+	}
+	return n
+}
+
 // Notices returns messages that name the unwatched databases and the reasons.
 func (w *Watch) Notices() []string {
 	byProblem := make(map[watchProblem][]string)
 	for _, d := range w.cache.entries() {
 		problem := watchProblem(d.problem.Load())
-		byProblem[problem] = append(byProblem[problem], d.database)
+		if problem != watchLimitReached || d.BeyondLimit() {
+			byProblem[problem] = append(byProblem[problem], d.database)
+		}
 	}
 	var all []string
 	for _, problem := range []watchProblem{watchNoTrigger, watchNoConnect, watchLimitReached, watchNoRoom} {
@@ -87,7 +110,7 @@ func (w *Watch) explain(problem watchProblem, databases ...string) string {
 		run += " --user " + shellquote.Word(user)
 	}
 	run += " | psql -h PRIMARY -U postgres -d " + target
-	const cost = "; until then, server connections are reset after each write and the catalog is reloaded every 10 s"
+	const cost = "; until then, server connections are reset after each write and a schema change made elsewhere is noticed only within 10 s"
 	switch problem {
 	case watchNoTrigger:
 		return fmt.Sprintf("%s %s not report schema changes to pgproxy: a superuser must %s%s", subject, does, run, cost)

@@ -19,6 +19,9 @@ import (
 const (
 	// maxWatched limits the number of databases that are watched for DDL. Each needs one server connection.
 	maxWatched = 16
+	// For crowdedTime after all maxWatched places were taken, only one watch begins in each crowdedPace. Otherwise
+	// databases with short sessions would take turns all the time, each with a login for its listener and one for a load.
+	crowdedTime, crowdedPace = time.Minute, 5 * time.Second
 	// watchCheckInterval is how often the connection and the event trigger are checked. Polling is needed
 	// because disabling an event trigger causes no notification.
 	watchCheckInterval = 10 * time.Second
@@ -94,7 +97,8 @@ func (w *Watch) Request(d *Entry) bool {
 func (w *Watch) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	places := make(chan struct{}, maxWatched)
+	watches := make(places, maxWatched)
+	var lastFull, lastStart time.Time
 	for {
 		select {
 		case <-ctx.Done():
@@ -103,20 +107,24 @@ func (w *Watch) Run(ctx context.Context) {
 			if d.watching.Load() {
 				continue
 			}
-			select {
-			case places <- struct{}{}:
-			default:
+			full := len(watches) == maxWatched
+			if full {
+				lastFull = time.Now()
+			}
+			if full || time.Since(lastFull) < crowdedTime && time.Since(lastStart) < crowdedPace {
 				w.setProblem(d, watchLimitReached)
 				d.listenerAbsent()
 				continue
 			}
+			watches <- struct{}{}
+			lastStart = time.Now()
 			watching, stop := context.WithCancel(ctx)
 			d.stopWatching.Store(&stop)
 			d.watching.Store(true)
 			wg.Go(func() {
 				defer stop()
 				dropped := w.watchDatabase(watching, d)
-				if <-places; dropped {
+				if watches.release(); dropped {
 					d.watching.Store(false)
 				} else {
 					d.rest()

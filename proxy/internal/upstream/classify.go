@@ -47,7 +47,7 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 		return &w
 	case v.Evaluates && known.Trust >= catalog.TrustListenerLost:
 		w := notRead(v, routing.Catalog, "the catalog is being read again")
-		w.Precaution = known.Trust == catalog.TrustListenerLost && !v.Asks && v.Effects&lb.EffectMayChangeState == 0
+		w.Precaution = known.Trust <= catalog.TrustExpired && !v.Asks && v.Effects&lb.EffectMayChangeState == 0
 		w.Unknown = true
 		w.Asks, w.OnlySettings = true, false
 		w.AskedSettings = slices.Concat(v.AskedSettings, known.Catalog.ChangedSettings())
@@ -93,7 +93,7 @@ func (d *Database) Sharing() session.Sharing {
 	// The version includes a counter that changes when a statement is barred from standbys or allowed again,
 	// so that prepared statements are then reclassified.
 	denials := d.cluster.denials.Load()
-	known := d.Catalog.Current()
+	known := d.Catalog.Use()
 	s := session.Sharing{Schema: known.Version + denials, Traits: known.Catalog.Traits()}
 	if known.Trust == catalog.TrustProven {
 		s.Proof = known.Version

@@ -3,6 +3,8 @@ package upstream
 import (
 	"context"
 	"time"
+
+	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 )
 
 const (
@@ -11,7 +13,7 @@ const (
 	keepIdle = 5 * time.Second
 	// keepIdleCrowded replaces keepIdle while at most a tenth of the primary's connection slots are free.
 	keepIdleCrowded   = time.Second
-	idleCheckInterval = 500 * time.Millisecond
+	idleCheckInterval = catalog.TickInterval
 )
 
 // closeIdle closes pgproxy's own connections when no client needs them, until ctx is canceled. Without
@@ -30,6 +32,7 @@ func (c *Cluster) closeIdle(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
+		c.ageCatalogs()
 		primary := c.State().Primary
 		o := c.Observations()[primary]
 		c.Room.Relieve(ctx, primary, o.Slots > 0 && o.FreeSlots <= 0)

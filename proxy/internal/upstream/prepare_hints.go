@@ -48,6 +48,9 @@ func (c *Cluster) PrepareHints() []string {
 
 // prepareObstacle returns the lasting reason why PrepareProof returns 0, or "" if there is none.
 func (d *Database) prepareObstacle() string {
+	if d.Catalog.BeyondLimit() {
+		return "pgproxy watches too many other databases for schema changes"
+	}
 	if d.Catalog.Unwatched() {
 		return "the database does not report schema changes (see pgproxy setup-sql --help)"
 	}
