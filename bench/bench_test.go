@@ -139,7 +139,7 @@ func TestSelection(t *testing.T) {
 	}
 	const row = "select simple, c=1"
 	for args, selections := range map[string][]selection{
-		"":               {tables["bench"], tables["odyssey"], tables["cpus"], tables["overload"]},
+		"":               {tables["bench"], tables["odyssey"], tables["cpus"], tables["overload"], tables[databasesTable]},
 		"-table odyssey": {tables["odyssey"]},
 		"-other old":     {comparison, others},
 		"-run ^select.simple,.c=1$ -other old -systems odyssey,pgproxy-prepare": {{row: {odyssey, preparing, preparing + otherSuffix}}},
@@ -207,7 +207,9 @@ func TestOnlyMeasuredTableIsWritten(t *testing.T) {
 // an error.
 func TestMissedTargetFailsTheCommand(t *testing.T) {
 	o, _ := selected(t, "-o", filepath.Join(t.TempDir(), "bench.json"))
-	all := func(v float64) measurement { return measurement{Throughput: v, CPU: v, P50: v, StandbyShare: v} }
+	all := func(v float64) measurement {
+		return measurement{Throughput: v, CPU: v, ServerCPU: v, P50: v, StandbyShare: v}
+	}
 	for _, target := range targets(o) {
 		good, bad := all(target.bound*1.01), all(target.bound*0.99)
 		if !target.metric.higherIsBetter {

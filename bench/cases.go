@@ -84,6 +84,7 @@ func stages(o options) []stage {
 			{idleName, sessionUnit, sharesConnections, idle(o.idle, ""), nil},
 			{idleName + ", TLS", sessionUnit, sharesConnections, idle(o.idle, "sslmode=require"), nil},
 		}},
+		databasesStage(o, defaultSize),
 		{systems: systems(10, 220, o.loops), cases: []benchCase{
 			{slowPageCase, "tx", sharesConnections, pgbench{args: "-c 200 -f slow-page.sql -M extended", params: "user=trusted"}.run, nil},
 		}},

@@ -36,6 +36,8 @@ type options struct {
 	storm               int           // number of clients in loginStorm
 	lockTime            time.Duration // how long afterLock holds its lock
 	recoveryTime        time.Duration // time from the end of that lock to the measurement
+	databases           int           // number of databases in databasesCase
+	databasesTime       time.Duration // how long that case is measured
 
 	output, markdown string // JSON output file; optional Markdown file for the tables of ratios
 }
@@ -62,6 +64,7 @@ func main() {
 
 func parseOptions(args []string) (options, error) {
 	o := options{idle: 10000, idleTime: 10 * time.Second, storm: 1500, lockTime: 5 * time.Second, recoveryTime: 25 * time.Second}
+	o.databases, o.databasesTime = 500, time.Minute // autovacuum visits each database once a minute
 	flags := flag.NewFlagSet("bench", flag.ExitOnError)
 	quick := flags.Bool("quick", false, "run one round of one second with fewer clients (about two minutes)")
 	originals := slices.DeleteFunc(systemNames(), func(name string) bool { return strings.HasSuffix(name, otherSuffix) })
@@ -72,7 +75,7 @@ func parseOptions(args []string) (options, error) {
 			return err
 		})
 	flags.BoolVar(&o.targets, "targets", false, "measure only the cases and systems that have a performance target")
-	flags.StringVar(&o.table, "table", "", "measure only this table of docs/benchmarks.md: bench, odyssey, cpus or overload")
+	flags.StringVar(&o.table, "table", "", "measure only this table of docs/benchmarks.md: bench, odyssey, cpus, overload or databases")
 	flags.IntVar(&o.loops, "loops", (runtime.GOMAXPROCS(0)+1)/2, "pgproxy's listen.loops, and the number of Odyssey's worker threads")
 	flags.IntVar(&o.rounds, "rounds", 15, "number of runs of each case on each system; the median is reported")
 	flags.DurationVar(&o.duration, "duration", 2*time.Second, "length of one pgbench run, in whole seconds")
@@ -88,6 +91,7 @@ func parseOptions(args []string) (options, error) {
 		o.rounds, o.duration, o.idleTime = 1, time.Second, time.Second
 		o.idle, o.crowd, o.crowdServers = 500, 500, 5
 		o.storm, o.lockTime, o.recoveryTime = 150, time.Second, time.Second
+		o.databases, o.databasesTime = 30, visitInterval
 	}
 	if *names != "" {
 		o.systems = strings.Split(*names, ",")

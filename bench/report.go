@@ -144,7 +144,11 @@ func (p *report) publish(w io.Writer, o options) error {
 	err := errors.Join(p.judge(w, targets(o)), p.write(o.output))
 	if o.markdown != "" {
 		for marker, table := range o.completeTables() {
-			err = errors.Join(err, document.Fill(o.markdown, marker, p.only(table).ratioTable()+"\n"))
+			part := p.only(table)
+			if marker == databasesTable {
+				part.Method = databasesMethod(o)
+			}
+			err = errors.Join(err, document.Fill(o.markdown, marker, part.ratioTable()+"\n"))
 		}
 	}
 	return err

@@ -24,6 +24,7 @@ func (s selection) all(f func(benchCase, system string) bool) bool {
 // 30 minutes.
 func manualTables(o options) map[string]selection {
 	return map[string]selection{
+		databasesTable: {databasesCase(o): {pgbouncer, pgproxyP}},
 		"bench": {
 			"select simple, c=64":                  {pgbouncer, pgproxy},
 			selectCase:                             {direct, pgbouncer, pgproxy, pgproxyP, preparing},

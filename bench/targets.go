@@ -51,6 +51,7 @@ func targets(o options) []target {
 		{lockCase(o), throughput, pgproxyP, "", float64(time.Second / requestInterval)}, // all requests; PgBouncer may serve none
 		{tlsReadCase, throughput, pgproxyP, pgbouncer, 0.95},
 		{tlsWriteCase, throughput, pgproxyP, pgbouncer, 0.95},
+		{databasesCase(o), servers, pgproxyP, pgbouncer, databasesBound(o)},
 	}
 }
 
