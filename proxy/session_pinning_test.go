@@ -5,12 +5,15 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -18,7 +21,16 @@ import (
 // TestPinned checks that an operator can see why a session is pinned, and that the suggested statement unpins
 // it.
 func TestPinned(t *testing.T) {
-	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
+	var loads sync.Mutex // held to delay the loading of the catalog
+	l := newShared(t, func(cfg *Config, s *Server) {
+		if cfg.Pool.Mode = pool.Transaction; s != nil {
+			s.cluster.Catalogs.Load = func(ctx context.Context, database string) (*lb.Catalog, bool, error) {
+				loads.Lock()
+				defer loads.Unlock()
+				return s.cluster.Connector.Catalog(ctx, database)
+			}
+		}
+	})
 	conn := l.client()
 	seen := make(map[string]bool)
 	awaitPins := func(want string) {
@@ -76,6 +88,12 @@ func TestPinned(t *testing.T) {
 	if err := conn.Deallocate(t.Context(), "large"); err != nil {
 		t.Fatal(err)
 	}
+	awaitPins("")
+	loads.Lock()
+	l.cluster.Database(pgtest.AppDatabase).Catalog.Invalidate(true)
+	exec("DELETE FROM t")
+	awaitPins("catalog load")
+	loads.Unlock()
 	awaitPins("")
 	for _, p := range session.AllPins {
 		if !seen[p.Reason] {

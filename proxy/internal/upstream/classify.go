@@ -51,8 +51,8 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 		w.Unknown = true
 		w.Asks, w.OnlySettings = true, false
 		w.AskedSettings = slices.Concat(v.AskedSettings, known.Catalog.ChangedSettings())
-		if known.Trust.MayMissSettings() {
-			w.AsksLater = true
+		w.AsksLater = w.AsksLater || known.Trust.MayMissSettings()
+		if w.AsksLater || w.Effects&lb.EffectMayChangeState != 0 { // the session is pinned until the catalog has been loaded
 			d.Catalog.RecheckAfterLoad(by)
 		}
 		clearGuarantees(w, known.Trust)
