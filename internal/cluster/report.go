@@ -55,6 +55,8 @@ type Report struct {
 	// NoReaders is the reason why the member has been sending all reads to the primary for some time. It is
 	// empty if standbys get reads, or if reads are meant to go to the primary.
 	NoReaders string `json:"no_readers,omitempty"`
+	// Unwatched is the number of databases in use that exceed the member's limit on listeners for schema changes.
+	Unwatched int `json:"unwatched,omitempty"`
 
 	// Outcome tells whether logins and commits through this member succeed. It is nil for a witness and for a
 	// member of an earlier release.

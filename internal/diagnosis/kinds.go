@@ -621,6 +621,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", Summary: "The primary or a database was full and has refused clients"},
 	},
 	{
+		Name: "databases_unwatched", Severity: Note, Public: public.Always("some"),
+		Text: "it watches at most 16 databases for schema changes, and polls %s more: there, a change made elsewhere takes up to 10 s to be noticed, " +
+			"each write causes a reset in transaction mode, and pool.prepare has no effect",
+		Meaning: "The member has [more than 16 databases](load-balancing-details.md#more-than-16-databases) in use, so it treats the further ones as if they had no event trigger.",
+		Remedy:  "None is needed. To have more of them watched, spread them over the members.",
+	},
+	{
 		Name: "synchronous_changed", Severity: Note, Public: public.Always("another value"),
 		Meaning: "An administrator or another tool changed `synchronous_standby_names` while pgproxy manages it.",
 		Remedy:  "Leave the setting to pgproxy, which restores its own value.",

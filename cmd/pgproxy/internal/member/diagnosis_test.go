@@ -94,6 +94,7 @@ var provoke = map[string]func(*situation){
 		since := time.Now()
 		s.deps.RefusedClients = func() (int, time.Time) { return 2, since }
 	},
+	"databases_unwatched": func(s *situation) { s.h2.Unwatched = 3 },
 	"often_silent": func(s *situation) {
 		for i := range cluster.FrequentSilences {
 			s.state.Silences = append(s.state.Silences, cluster.Silence{Member: "h2", At: time.Now().Add(time.Duration(i-60) * time.Second)})

@@ -39,6 +39,7 @@ func (s *stack) report() cluster.Report {
 	}
 	if !s.cfg.Witness() {
 		r.Drained, r.BarrierAcknowledged = s.upstream.Drained(), s.upstream.BarrierAcknowledged()
+		r.Unwatched = s.upstream.DatabasesBeyondLimit()
 		r.NoReaders = s.noReaders.reason(lb.WhyNoReaders(s.watchdog.State(), s.monitor.Observations(), &s.running.Load().Balance))
 	} else if o := s.watchdog.State().Operation; o.BarrierBegun() {
 		r.Drained, r.BarrierAcknowledged = o.ID, o.ID // a witness has no server connections to drain or close
