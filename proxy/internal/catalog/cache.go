@@ -22,15 +22,13 @@ type Cache struct {
 	// Check returns the last result of Load if it can confirm, without a login to the database, that it has all DDL from
 	// before since. Otherwise it returns nil. If borrow is true, it may use a pooled connection. Calls for the same
 	// database overlap neither each other nor those of Load.
-	Check   func(ctx context.Context, database string, since time.Time, borrow bool) (*lb.Catalog, error)
-	refresh atomic.Int64  // balance.catalog_refresh, as a time.Duration
-	memory  atomic.Int64  // balance.catalog_memory, in bytes
-	expire  atomic.Bool   // the argument of the last Tick
-	grown   notify.Signal // set when a catalog has grown or the memory limit may have changed
-	log     *slog.Logger
-	// loadRequests queues the databases whose catalog must be loaded. If the queue is full, the request is
-	// dropped, and the next statement in that database repeats it.
-	loadRequests chan *Entry
+	Check     func(ctx context.Context, database string, since time.Time, borrow bool) (*lb.Catalog, error)
+	refresh   atomic.Int64  // balance.catalog_refresh, as a time.Duration
+	memory    atomic.Int64  // balance.catalog_memory, in bytes
+	expire    atomic.Bool   // the argument of the last Tick
+	grown     notify.Signal // set when a catalog has grown or the memory limit may have changed
+	log       *slog.Logger
+	requested notify.Signal // set when mu.requests has grown
 	// A periodic load needs one of periodicLoads before it may wait for one of loads.
 	loads, periodicLoads, checks places
 	// Watch is called periodically while a database is in use. It reports whether a connection is listening
@@ -45,7 +43,8 @@ type Cache struct {
 
 	mu struct {
 		sync.Mutex
-		entries []*Entry // only ever appended to
+		entries  []*Entry // only ever appended to
+		requests []*Entry // databases whose refresh Run must start
 	}
 }
 
@@ -103,7 +102,7 @@ type Entry struct {
 	current      atomic.Pointer[Schema] // never nil; replaced only while mu is held
 	lastAttempt  atomic.Int64           // monotonic time at which the last load attempt ended
 	lastDuration atomic.Int64           // duration of that attempt
-	confirmed    atomic.Int64           // monotonic time up to which the catalog is known to have all DDL
+	confirmed    atomic.Int64           // monotonic time up to which the catalog is known to have all DDL; 0 before the first load
 	used         atomic.Bool            // a session has relied on the catalog since the last refresh began
 	queued       atomic.Bool
 	firstAttempt chan struct{} // closed after the first load attempt
@@ -172,7 +171,7 @@ const (
 
 // NewCache returns an empty Cache that reads catalogs with load. Nothing is loaded until Run is called.
 func NewCache(cfg lb.Config, load func(context.Context, string) (*lb.Catalog, bool, error), log *slog.Logger) *Cache {
-	c := &Cache{Load: load, log: log, loadRequests: make(chan *Entry, 256), Watch: func(*Entry) bool { return false }, OnForget: func(string) {}}
+	c := &Cache{Load: load, log: log, requested: notify.NewSignal(), Watch: func(*Entry) bool { return false }, OnForget: func(string) {}}
 	c.grown, c.Mark = notify.NewSignal(), func() uint64 { return 0 }
 	c.Check = func(context.Context, string, time.Time, bool) (*lb.Catalog, error) { return nil, nil }
 	c.loads, c.periodicLoads, c.checks = make(places, maxCatalogLoads), make(places, maxCatalogLoads-1), make(places, maxChecks)
@@ -297,11 +296,11 @@ func (d *Entry) RequestLoad() {
 	if d.state.Load() != awake || d.queued.Load() || d.queued.Swap(true) {
 		return
 	}
-	select {
-	case d.cache.loadRequests <- d:
-	default:
-		d.queued.Store(false)
-	}
+	c := d.cache
+	c.mu.Lock()
+	c.mu.requests = append(c.mu.requests, d)
+	c.mu.Unlock()
+	c.requested.Set()
 }
 
 // publish makes s the current schema and assigns it the next version. d.mu must be held.
@@ -405,7 +404,13 @@ func (c *Cache) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case d := <-c.loadRequests:
+		case <-c.requested:
+		}
+		c.mu.Lock()
+		requests := c.mu.requests
+		c.mu.requests = nil
+		c.mu.Unlock()
+		for _, d := range requests {
 			// The d.queued flag ensures that each database has at most one load pending or running.
 			wg.Go(func() {
 				if d.awaitLoadInterval(ctx) {

@@ -79,7 +79,7 @@ func (d *Entry) unprovenTrust() Trust {
 	switch {
 	case time.Now().Before(d.mu.gapUntil):
 		return TrustListenerLost
-	case d.cache.expire.Load() && d.age(monotonic.Now()) > maxAge-TickInterval:
+	case d.cache.expire.Load() && d.confirmed.Load() != 0 && d.age(monotonic.Now()) > maxAge-TickInterval:
 		return TrustExpired
 	}
 	return TrustUnwatched
@@ -90,14 +90,15 @@ type places chan struct{}
 
 func (p places) release() { <-p }
 
-// A refresh is the state of one attempt to bring a catalog up to date.
+// refresh is the state of one attempt to bring a catalog up to date.
 type refresh struct {
 	*Entry
 	urgent bool
 	// The following fields describe the start of the check or the load. If the number of reported changes or the listening
 	// connection differs at its end, the result may be missing some DDL.
 	changes, listening uint64
-	began              int64 // monotonic time
+	// began is a monotonic time. The result has all DDL from before asOf, which may be a little earlier.
+	began, asOf int64
 }
 
 // acquire takes one of the places for refreshes that are not urgent. It returns false, without a place, if the
@@ -127,6 +128,7 @@ func (r *refresh) begin() (changed bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.changes, r.listening, r.began = r.mu.changes, r.mu.listening, monotonic.Now()
+	r.asOf = r.began
 	return r.mu.lastDDL > r.mu.installed
 }
 
@@ -171,7 +173,7 @@ func (r *refresh) check(ctx context.Context) (*lb.Catalog, error) {
 	since := time.Now()
 	// An older result could miss DDL that a session waits for, or DDL from before the connection began to listen.
 	if periodic := !r.urgent && r.listening == 0 && r.Current().Trust <= TrustExpired; periodic {
-		since, r.began = since.Add(-sharedCheckAge), r.began-int64(sharedCheckAge)
+		since, r.asOf = since.Add(-sharedCheckAge), r.began-int64(sharedCheckAge)
 	}
 	return r.cache.Check(ctx, r.database, since, r.lacksListener())
 }
@@ -235,7 +237,7 @@ func (r *refresh) install(cat *lb.Catalog, behind bool) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.installed = changes
-	d.confirmed.Store(r.began)
+	d.confirmed.Store(r.asOf)
 	old := *d.current.Load()
 	now := Schema{Catalog: cat, Version: old.Version, Round: old.Round, Trust: d.unprovenTrust()}
 	switch {
