@@ -36,7 +36,7 @@ type Client struct {
 	token  string
 
 	ifNeeded bool
-	onEffect func(Effect) // may be nil
+	onEffect *func(Effect) // may be nil; the pointer keeps Client comparable
 }
 
 // IfNeeded returns a client whose commands succeed and change nothing if the cluster is already in the requested state.
@@ -50,14 +50,14 @@ func (c *Client) IfNeeded() *Client {
 // OnEffect returns a client that passes the effect of each successful command to fn. It shares the connections of c.
 func (c *Client) OnEffect(fn func(Effect)) *Client {
 	one := *c
-	one.onEffect = fn
+	one.onEffect = &fn
 	return &one
 }
 
 // done returns the message of a successful command.
 func (c *Client) done(l responseLine) string {
 	if c.onEffect != nil {
-		c.onEffect(l.Effect)
+		(*c.onEffect)(l.Effect)
 	}
 	return l.Done
 }

@@ -2,10 +2,13 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
@@ -25,11 +28,14 @@ func (a *Agent) ParseShared(ctx context.Context, doc *cluster.Shared) error {
 		return fmt.Errorf("check the settings: %w", err)
 	}
 	defer os.RemoveAll(dir)
-	for name, content := range map[string]string{"postgresql.conf": text, "postgresql.auto.conf": ""} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
-			return fmt.Errorf("check the settings: %w", err)
-		}
+	if err := os.WriteFile(filepath.Join(dir, "postgresql.conf"), []byte(text), 0o600); err != nil {
+		return fmt.Errorf("check the settings: %w", err)
 	}
-	_, err = a.server.ConfiguredValue(ctx, []string{"-D", dir}, "port")
-	return err
+	if _, err = a.server.ConfiguredValue(ctx, []string{"-D", dir}, "port"); err == nil {
+		return nil
+	}
+	return errors.New(strings.ReplaceAll(skippedFile.ReplaceAllString(err.Error(), ""), dir+"/", ""))
 }
+
+// skippedFile matches the harmless message about the other file that the temporary directory lacks.
+var skippedFile = regexp.MustCompile(`LOG: +skipping missing configuration file "[^"]*"; `)
