@@ -36,6 +36,8 @@ type readinessWatch struct {
 	// dueSince is the start of the oldest check that has not been able to query the server, or nil.
 	dueSince atomic.Pointer[time.Time]
 
+	checkMember func(context.Context) []cluster.Defect // see AlsoCheck; may be nil
+
 	// Only run uses the remaining fields.
 	interval, delay time.Duration
 	parts           map[checkPart][]watchedDefect
@@ -50,6 +52,11 @@ type watchedDefect struct {
 type confirmedDefects struct {
 	at      time.Time
 	defects []cluster.Defect
+}
+
+// AlsoCheck adds the defects of pgproxy itself to each check of the server. It must be called before Run.
+func (a *Agent) AlsoCheck(member func(context.Context) []cluster.Defect) {
+	a.readiness.checkMember = member
 }
 
 // run checks the server until ctx ends.

@@ -25,6 +25,7 @@ const (
 	partLogin   checkPart = "2 login"
 	partServer  checkPart = "3 server"
 	partMonitor checkPart = "4 monitor"
+	partMember  checkPart = "6 member" // Agent.AlsoCheck
 )
 
 func partOfPeer(name string) checkPart { return checkPart("5 " + name) }
@@ -122,8 +123,13 @@ func (c *readinessCheck) run(ctx context.Context) *checkResult {
 	if c.a.deps.Login != nil {
 		logins.Go(func() { monitorErr = c.a.deps.Login(ctx) })
 	}
+	var ofMember []cluster.Defect
+	if check := c.a.readiness.checkMember; check != nil {
+		logins.Go(func() { ofMember = check(ctx) })
+	}
 	limits := c.checkLocal(ctx)
 	logins.Wait()
+	c.add(partMember, ofMember...)
 	c.judgeMonitor(monitorErr)
 	for _, p := range peers {
 		if p.backend != nil {

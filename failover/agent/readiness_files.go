@@ -14,9 +14,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/osuser"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/readiness"
@@ -27,6 +29,9 @@ import (
 
 // minFreeInodes is the number of files that a start or a promotion may have to create.
 const minFreeInodes = 100
+
+// sharedMemory is the directory in which the C library creates POSIX shared memory.
+const sharedMemory = "/dev/shm"
 
 const fullAccess = unix.R_OK | unix.W_OK | unix.X_OK
 
@@ -141,6 +146,59 @@ func (c *readinessCheck) checkDataDirectory(version uint64) {
 	c.checkInodes(serverDirs(data))
 }
 
+// checkStandbySignal checks the file that a promotion removes. The server exits if it is missing then.
+func (c *readinessCheck) checkStandbySignal() {
+	path := filepath.Join(c.a.server.DataDir(), "standby.signal")
+	missing := func(path string) bool { return errors.Is(unix.Access(path, unix.F_OK), fs.ErrNotExist) }
+	if missing(path) && missing(filepath.Join(c.a.server.DataDir(), "recovery.signal")) {
+		c.add(partServer, cluster.Defect{
+			Blocks: cluster.CanLead, Text: "the standby's file " + path + " is missing, so it would crash during its promotion",
+			Advice: readiness.Run(c.server.Name, c.asOwner("touch "+readiness.Word(path))),
+		})
+	}
+}
+
+// checkAutoConf reports whether the server can read postgresql.auto.conf. PostgreSQL would ignore the file otherwise.
+func (c *readinessCheck) checkAutoConf() bool {
+	path := autoconf.Path(c.a.server.DataDir())
+	return !disk.Exists(path) || c.checkAccess(path, unix.R_OK, cluster.AllAbilities)
+}
+
+// checkMovedFiles checks the settings with which the server would use other files after a restart.
+func (c *readinessCheck) checkMovedFiles() {
+	moved := func(name string) bool {
+		return disk.Resolve(c.values.Configured[name]) != disk.Resolve(c.values.Running[name])
+	}
+	advice := func(name string) string {
+		return fmt.Sprintf("set %s to %s in the configuration files on %s", name, c.values.Running[name], c.server.Name)
+	}
+	if moved("data_directory") {
+		c.cannotStart(fmt.Errorf("after a restart, data_directory would be %s", c.values.Configured["data_directory"]), advice("data_directory"))
+	}
+	if file := c.values.Configured["hba_file"]; moved("hba_file") {
+		if err := unix.Access(file, unix.R_OK); err != nil {
+			c.cannotStart(fmt.Errorf("after a restart, the server could not read the hba_file %s: %w", file, err), "provide that file, or "+advice("hba_file"))
+		}
+	}
+}
+
+// checkPassphrase finds an encrypted TLS key whose passphrase the server would ask for on a terminal.
+func (c *readinessCheck) checkPassphrase() {
+	settings, _ := c.a.server.FileSettings() // readValues has reported an error.
+	key := pgconf.TLSFiles(settings, c.a.server.DataDir())["ssl_key_file"]
+	// A preloaded library or the start command can supply the passphrase too.
+	supplied := settings["ssl_passphrase_command"] != "" || strings.Contains(settings["shared_preload_libraries"], "passphrase") || c.a.cfg.StartCommand != ""
+	if key == "" || supplied {
+		return
+	}
+	if content, _ := inputlimit.ReadFile(key, inputlimit.MaxFile); encryptedKey.Match(content) { // checkTLSFiles reports an error.
+		c.cannotStart(errors.New("ssl_key_file "+key+" needs a passphrase"), "decrypt that file on "+c.server.Name+", or set ssl_passphrase_command")
+	}
+}
+
+// encryptedKey matches an encrypted key in the format of PKCS #8, and in OpenSSL's older one.
+var encryptedKey = regexp.MustCompile(`(?m)^(-----BEGIN ENCRYPTED PRIVATE KEY|Proc-Type: 4,ENCRYPTED)`)
+
 // checkInodes finds a file system on which no file can be created, although it may have free space.
 func (c *readinessCheck) checkInodes(dirs []string) {
 	for _, dir := range dirs {
@@ -181,6 +239,9 @@ func (c *readinessCheck) checkOutsideFiles(logFile string) {
 		if settings, _ := c.a.server.FileSettings(); settings["port"] != "" {
 			c.cannotStart(fmt.Errorf("after a restart, the server would listen on port %s", configured["port"]), c.server.Set("port", running["port"]))
 		}
+	}
+	if err := unix.Access(sharedMemory, unix.W_OK|unix.X_OK); err != nil && configured["dynamic_shared_memory_type"] == "posix" {
+		c.cannotStart(fmt.Errorf("the server cannot write into %s: %w", sharedMemory, err), "mount a tmpfs there with the mode 1777 on "+c.server.Name)
 	}
 	if configured["logging_collector"] == "on" {
 		c.checkCreatable(inData(configured["log_directory"]), "log_directory")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -26,6 +27,9 @@ import (
 
 // This file checks the settings and rules with which the server would start again. PostgreSQL's programs and views
 // read the files, so that the verdict is the server's own.
+
+// resolveTimeout keeps a silent name server from using up the time of a check.
+const resolveTimeout = 2 * time.Second
 
 // checkStartFiles returns an error if the running server would not start again, or would then not work as it does now.
 func (a *Agent) checkStartFiles(ctx context.Context, conn query.Conn) error {
@@ -49,7 +53,7 @@ func (c *readinessCheck) cannotStart(err error, advice string) {
 // startQuery returns the facts on which the needed settings depend, and the places of the server's files.
 const startQuery = `SELECT current_setting('data_checksums'), (SELECT count(*) FROM pg_replication_slots WHERE NOT starts_with(slot_name, '` + plan.SlotPrefix + `')
 		AND NOT (temporary AND starts_with(slot_name, 'pg_repack_'))), -- REPACK has max_repack_replication_slots
-	` + local.LibraryDirectory + `, current_setting('server_version_num'), pg_current_logfile()`
+	` + local.LibraryDirectory + `, current_setting('server_version_num'), pg_current_logfile(), pg_is_in_recovery()`
 
 // checkStart checks everything that a start reads.
 func (c *readinessCheck) checkStart(ctx context.Context, conn query.Conn) error {
@@ -62,8 +66,12 @@ func (c *readinessCheck) checkStart(ctx context.Context, conn query.Conn) error 
 	c.server.Checksums, c.server.OtherSlots = r.Text() == "on", int(r.Number())
 	c.server.RewindOnly = !c.server.OnDRBD && c.a.checkReplaceable() != nil
 	libraries, version, logFile := r.Text(), r.Number(), r.Text()
+	inRecovery := r.Text() == "t"
+	if inRecovery {
+		c.checkStandbySignal()
+	}
 	c.checkDataDirectory(version)
-	if !c.checkPrograms(ctx) {
+	if !c.checkPrograms(ctx) || !c.checkAutoConf() {
 		return ctx.Err()
 	}
 	if valid, err := c.readValues(ctx, conn); !valid {
@@ -71,14 +79,21 @@ func (c *readinessCheck) checkStart(ctx context.Context, conn query.Conn) error 
 	}
 	c.add(partServer, readiness.CheckSettings(c.server, c.values)...)
 	c.add(partServer, readiness.CheckStart(c.server, c.values, hostMemory())...)
+	c.add(partServer, readiness.CheckWritable(c.server, c.values, inRecovery)...)
+	c.checkListenNames(ctx)
 	c.checkLibraries(libraries)
+	c.checkMovedFiles()
 	c.checkOutsideFiles(logFile)
 	c.cannotStart(c.a.checkTLSFiles(), "correct that file on "+c.server.Name)
+	c.checkPassphrase()
 	return errors.Join(r.Err, c.checkRules(ctx, conn))
 }
 
 // fileSettings lists the settings that name the files of a start, or decide whether it needs them.
-var fileSettings = []string{"shared_preload_libraries", "session_preload_libraries", "unix_socket_directories", "logging_collector", "log_directory", "ssl", "port"}
+var fileSettings = []string{
+	"shared_preload_libraries", "session_preload_libraries", "unix_socket_directories", "logging_collector", "log_directory", "ssl", "port",
+	"data_directory", "hba_file", "dynamic_shared_memory_type",
+}
 
 // valuesQuery returns the value of each of the given settings, and whether a restart may change it.
 const valuesQuery = `SELECT s.name, s.setting, s.source = 'command line' OR
@@ -126,6 +141,18 @@ func (c *readinessCheck) readValues(ctx context.Context, conn query.Conn) (valid
 		c.values.Configured[name] = value
 	}
 	return true, nil
+}
+
+// checkListenNames finds a name in listen_addresses that does not resolve, and without which the other hosts could not
+// connect after a restart. getent uses the C library as the server does, whose sources this program may lack.
+func (c *readinessCheck) checkListenNames(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+	defer cancel()
+	const notFound = 2 // exit status of getent
+	c.add(partServer, readiness.CheckListenNames(c.server, c.values, func(name string) bool {
+		exit, failed := errors.AsType[*exec.ExitError](exec.CommandContext(ctx, "getent", "ahosts", "--", name).Run())
+		return failed && exit.ExitCode() == notFound
+	})...)
 }
 
 // hostMemory reads /proc/meminfo. The result is zero if that fails.

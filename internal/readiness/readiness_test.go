@@ -94,3 +94,12 @@ func TestRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestListenNames(t *testing.T) {
+	for list, want := range map[string]int{"*": 0, "known": 0, "gone": 1, "localhost, gone": 1, "gone, known": 0, "gone, 10.0.0.2": 0, "localhost": 0} {
+		v := Values{Configured: changed("listen_addresses", list)}
+		if got := CheckListenNames(Server{Hosts: []string{"10.0.0.2"}}, v, func(name string) bool { return name != "known" }); len(got) != want {
+			t.Errorf("%s: got %v, want %d defects", list, got, want)
+		}
+	}
+}

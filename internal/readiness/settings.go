@@ -123,6 +123,38 @@ func CheckSettings(s Server, v Values) (all []cluster.Defect) {
 	return all
 }
 
+const readOnly = "default_transaction_read_only"
+
+// CheckWritable finds a standby that would refuse writes after its promotion. On a primary, the setting is the problem
+// writes_fail. The running value does not count, because the agent's session overrides it.
+func CheckWritable(s Server, v Values, standby bool) []cluster.Defect {
+	if !standby || v.Configured[readOnly] != "on" {
+		return nil
+	}
+	return []cluster.Defect{{Blocks: cluster.CanLead, Text: readOnly + " is on: as the primary, this server would refuse writes", Advice: s.Set(readOnly, "off")}}
+}
+
+// CheckListenNames finds the host names in listen_addresses that are certainly unknown, and without which the server
+// would stop listening at one of its Hosts.
+func CheckListenNames(s Server, v Values, unknown func(name string) bool) []cluster.Defect {
+	configured := v.Configured["listen_addresses"]
+	var left, lost []string
+	for _, entry := range List(configured) {
+		if _, err := netip.ParseAddr(entry); err != nil && entry != "*" && entry != "localhost" && unknown(entry) {
+			lost = append(lost, entry)
+		} else {
+			left = append(left, entry)
+		}
+	}
+	if keepsListening(configured, strings.Join(left, ","), s.Hosts) {
+		return nil
+	}
+	return []cluster.Defect{{
+		Blocks: cluster.CanStart, Advice: "add that name to /etc/hosts on " + s.Name + ", or use an address in the setting",
+		Text: fmt.Sprintf("%s in listen_addresses does not resolve: after a restart, the other members could not connect", lost[0]),
+	}}
+}
+
 // keepsListening reports whether a server that changes listen_addresses still accepts connections at all hosts. It
 // returns true if that depends on what a name resolves to.
 func keepsListening(before, after string, hosts []string) bool {

@@ -32,8 +32,10 @@ var Directories = []string{
 	"pg_twophase",
 }
 
-// StartSettings lists the settings that CheckStart reads, apart from those of Settings.
-var StartSettings = []string{"max_connections", "superuser_reserved_connections", "reserved_connections", "archive_mode", "shared_buffers", "huge_pages"}
+// StartSettings lists the settings that CheckStart and CheckWritable read, apart from those of Settings.
+var StartSettings = []string{
+	"max_connections", "superuser_reserved_connections", "reserved_connections", "archive_mode", "shared_buffers", "huge_pages", readOnly,
+}
 
 // Memory describes the memory of a host, in bytes. The zero value means that it is unknown.
 type Memory struct {

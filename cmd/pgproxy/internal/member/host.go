@@ -109,6 +109,9 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		Bounds:  m.agentBounds,
 		Logger:  m.main.log, Registerer: registry,
 	})
+	if err == nil {
+		m.agent.AlsoCheck(m.ownDefects)
+	}
 	return err
 }
 

@@ -46,6 +46,8 @@ type activeConfig struct {
 	files        map[string]fileDigest // referenced files that a reload rereads, by configuration key
 	firstRelease bool                  // the first release has created data_dir
 	compared     compared
+
+	passwords map[string][sha256.Size]byte // see digestPasswords
 }
 
 // fileDigest records the path and content hash of a file at the time the configuration was loaded.
@@ -58,7 +60,7 @@ type fileDigest struct {
 func newActiveConfig(cfg *configs.Config) *activeConfig {
 	f := newClusterConfig(cfg)
 	f.keys, f.files, f.firstRelease = configs.KeysOf(cfg), digestFiles(cfg), fromFirstRelease(cfg.DataDir)
-	f.compared = newCompared(f)
+	f.compared, f.passwords = newCompared(f), digestPasswords(cfg)
 	return f
 }
 
