@@ -181,9 +181,9 @@ suites:
       - {test: proxy, run: $loop_tests, with: [short, memory], env: PGPROXY_TEST_LOOPS=1}
 
   - name: ci-packages
-    about: installation, upgrade and removal of the deb, and a short life, following the manual
+    about: installation, upgrade and removal of the deb, a short life following the manual, and a few acts of operators
     stage: ci
-    takes: 2m
+    takes: 3m
     needs: build packages-deps
     folders: $setup $packaging cmd/pgproxy internal/cluster
     steps:
@@ -329,7 +329,7 @@ suites:
     needs: build packages-deps hooks-deps tools-deps
     folders: $setup $packaging internal/hook scripts/sign-release.sh
     steps:
-      - {test: test/packages, skip: ^TestMonth|^TestFrom|^TestMajor|^TestLives}
+      - {test: test/packages, skip: ^TestMonth|^TestFrom|^TestMajor|^TestLives|^TestActs$}
 
   - name: restores
     about: drawn restores with pgBackRest, Barman and pg_basebackup, on PostgreSQL 13 to 19
@@ -559,6 +559,15 @@ suites:
     folders: $setup scripts/minor-update.sh
     steps:
       - {test: test/packages, run: "^TestLives$/0[1-4]", flags: &lives "-parallel 2 -life-seed ${LIFE_SEED:-$RUN_SEED}"}
+
+  - name: acts
+    about: what operators and their tools do to a running host, and whether status names it
+    stage: change
+    takes: 18m
+    needs: build packages-deps deps-failover
+    folders: internal/readiness failover/agent/readiness... failover/agent/internal/local cmd/pgproxy/internal/member/readiness.go
+    steps:
+      - {test: test/packages, run: ^TestActs$, flags: "-act-seed ${ACT_SEED:-$RUN_SEED}"}
 
   - name: storage
     about: one server on two hosts, with a model of DRBD

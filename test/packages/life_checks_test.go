@@ -102,14 +102,20 @@ type statusReport struct {
 	Nodes          []pcp.Node
 	Tasks          map[string]string
 	Trouble, Notes []finding
+	FailoverCheck  struct {
+		Answer, Text string
+		Checked      time.Time
+	} `json:"failover_check"`
 }
 
 // A finding is a problem or a note.
 type finding struct{ Kind, Node, Member, Reason string }
 
-func (l *life) status(name string) (s statusReport, err error) {
-	out, exit := l.hosts[name].try("", "pgproxy status -o json 2>/dev/null")
-	if err := json.Unmarshal([]byte(out), &s); err != nil || s.Notes == nil || exit != nil && len(s.Trouble) == 0 {
+func (l *life) status(name string) (statusReport, error) { return l.hosts[name].status() }
+
+func (m *machine) status() (s statusReport, err error) {
+	out, exit := m.try("", "pgproxy status -o json 2>/dev/null")
+	if err := json.Unmarshal([]byte(out), &s); err != nil || s.Notes == nil || (exit != nil) != (len(s.Trouble) > 0) {
 		return s, errors.Join(fmt.Errorf("pgproxy status prints %q", out), err, exit)
 	}
 	return s, nil
@@ -125,6 +131,21 @@ func (s statusReport) primary() string {
 	return ""
 }
 
+// complete returns an error unless there are the given number of servers, all standbys stream, and nothing is in progress.
+func (s statusReport) complete(servers int) error {
+	streaming := 0
+	for _, n := range s.Nodes {
+		if n.Status == "up" && n.ReplicationState == "streaming" {
+			streaming++
+		}
+	}
+	if s.primary() == "" || streaming != servers-1 || len(s.Nodes) != servers || len(s.Tasks) > 0 || s.Watchdog.Operation != nil {
+		return fmt.Errorf("the primary is %q, %d of %d servers stream, the tasks are %v, and the operation is %+v",
+			s.primary(), streaming, len(s.Nodes), s.Tasks, s.Watchdog.Operation)
+	}
+	return nil
+}
+
 // checkStatus returns an error unless a member sees a primary, streaming standbys, and neither a problem nor a note
 // other than those that the manual lists for the drawn server. It sets l.primary.
 func (l *life) checkStatus(name string) error {
@@ -133,17 +154,7 @@ func (l *life) checkStatus(name string) error {
 	for _, f := range slices.Concat(s.Trouble, notes) {
 		err = errors.Join(err, fmt.Errorf("%+v", f), l.followStatus(f, s.primary()))
 	}
-	streaming := 0
-	for _, n := range s.Nodes {
-		if n.Status == "up" && n.ReplicationState == "streaming" {
-			streaming++
-		}
-	}
-	if s.primary() == "" || streaming != len(l.hosts)-1 || len(s.Nodes) != len(l.hosts) || len(s.Tasks) > 0 || s.Watchdog.Operation != nil {
-		err = errors.Join(err, fmt.Errorf("the primary is %q, %d of %d servers stream, the tasks are %v, and the operation is %+v",
-			s.primary(), streaming, len(s.Nodes), s.Tasks, s.Watchdog.Operation))
-	}
-	if err == nil {
+	if err = errors.Join(err, s.complete(len(l.hosts))); err == nil {
 		l.primary = s.primary()
 	}
 	return err

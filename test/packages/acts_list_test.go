@@ -1,0 +1,190 @@
+package packages
+
+// An act is something that an operator or a tool does to a running host.
+type act struct {
+	name string
+	on   target
+	do   string // shell commands, with the functions and variables of testdata/acts/host.sh
+	// firewall is a rule of nftables, after the name of its hook. The act may have it instead of do.
+	firewall string
+
+	// cause is a regular expression for the words with which a problem must name the act. It is empty if the act is
+	// harmless, and must raise no problem.
+	cause string
+	// note has the kinds of notes that a harmless act may raise besides editNotes, separated by "|".
+	note string
+	// brief is true for a harmless act that ends before the trial, because it would keep out the trial's client.
+	brief bool
+}
+
+// A target says where an act runs.
+type target int
+
+const (
+	anyHost target = iota
+	aStandby
+	thePrimary
+	theCatalog // The act and its undoing run on whichever server is the primary, and affect all servers.
+)
+
+// newConnections matches only the first packet of a TCP connection.
+const newConnections = " tcp flags & (syn|ack) == syn "
+
+// editNotes are the notes that only describe an edit. The undoing of an earlier act can cause them too.
+var editNotes = []string{"settings_differ", "server_needs_restart"}
+
+// acts follows what a start, a login, a promotion and a rewind read.
+var acts = []act{
+	// Roles and databases.
+	{name: "repl-password-changed", on: theCatalog, do: `alter_role repl "PASSWORD 'rotated'"`, cause: "password"},
+	{name: "repl-expired", on: theCatalog, do: `alter_role repl "VALID UNTIL '2020-01-01'"`, cause: "password|expired"},
+	{name: "repl-nologin", on: theCatalog, do: `alter_role repl NOLOGIN`, cause: "LOGIN|log in"},
+	{name: "repl-noreplication", on: theCatalog, do: `alter_role repl NOREPLICATION`, cause: "(?i)replication"},
+	{name: "repl-connection-limit", on: theCatalog, do: `alter_role repl "CONNECTION LIMIT 0"`, cause: "(?i)connection limit"},
+	{name: "repl-dropped", on: theCatalog, do: `drop_role repl`, cause: "repl"},
+	{name: "rewind-grant-revoked", on: theCatalog, do: `keep_grants; DATABASE=postgres sql "REVOKE ALL ON FUNCTION pg_read_binary_file(text) FROM repl"`, note: "unprepared"},
+	{name: "monitor-password-changed", on: theCatalog, do: `alter_role pgproxy "PASSWORD 'rotated'"`, cause: "password"},
+	{name: "monitor-expired", on: theCatalog, do: `alter_role pgproxy "VALID UNTIL '2020-01-01'"`, cause: "password|expired"},
+	{name: "monitor-nologin", on: theCatalog, do: `alter_role pgproxy NOLOGIN`, cause: "LOGIN|log in"},
+	{name: "monitor-connection-limit", on: theCatalog, do: `alter_role pgproxy "CONNECTION LIMIT 0"`, cause: "(?i)connection limit"},
+	{name: "monitor-dropped", on: theCatalog, do: `drop_role pgproxy`, cause: "pgproxy"},
+	{name: "superuser-nologin", on: theCatalog, do: `alter_role postgres NOLOGIN`, cause: "LOGIN|log in"},
+	{name: "superuser-demoted", on: theCatalog, do: `change "ALTER ROLE postgres NOSUPERUSER" "ALTER ROLE postgres SUPERUSER"`, cause: "superuser"},
+	{name: "connect-revoked", on: theCatalog, do: `change "REVOKE CONNECT ON DATABASE postgres FROM PUBLIC, repl, pgproxy" "GRANT CONNECT ON DATABASE postgres TO PUBLIC"`, cause: "CONNECT|permission denied"},
+	{name: "database-closed", on: theCatalog, do: `change "ALTER DATABASE postgres ALLOW_CONNECTIONS false" "ALTER DATABASE postgres ALLOW_CONNECTIONS true"`, cause: "accepting connections"},
+	{name: "database-connection-limit", on: theCatalog, do: `change "ALTER DATABASE postgres CONNECTION LIMIT 0" "ALTER DATABASE postgres CONNECTION LIMIT -1"`, cause: "(?i)connection limit"},
+	{name: "role-preloads-missing-library", on: theCatalog, do: `change "ALTER ROLE repl SET session_preload_libraries = absent" "ALTER ROLE repl RESET ALL"`, cause: "absent"},
+	{name: "superuser-password-set", on: theCatalog, do: `alter_role postgres "PASSWORD 'rotated'"`},
+	{name: "superuser-read-only", on: theCatalog, do: `change "ALTER ROLE postgres SET default_transaction_read_only = on" "ALTER ROLE postgres RESET ALL"`},
+	{name: "repl-expires-later", on: theCatalog, do: `alter_role repl "VALID UNTIL '2100-01-01' CONNECTION LIMIT 20"`},
+	{name: "role-created", on: theCatalog, do: `change "CREATE ROLE reporter LOGIN VALID UNTIL '2020-01-01'" "DROP ROLE reporter"`},
+	{name: "template-closed", on: theCatalog, do: `change "ALTER DATABASE template1 ALLOW_CONNECTIONS false" "ALTER DATABASE template1 ALLOW_CONNECTIONS true"`},
+
+	// Rules. A restart applies those that are only edited.
+	{name: "hba-block-removed", do: `replace $HBA '/^# BEGIN pgproxy/,/^# END pgproxy/d'; reload`, cause: "pg_hba.conf"},
+	{name: "hba-block-removed-unloaded", do: `replace $HBA '/^# BEGIN pgproxy/,/^# END pgproxy/d'`, cause: "pg_hba.conf"},
+	{name: "hba-rejects-replication", do: `prepend $HBA 'host replication all all reject'; reload`, cause: "pg_hba.conf"},
+	{name: "hba-rejects-replication-unloaded", do: `prepend $HBA 'host replication all all reject'`, cause: "pg_hba.conf"},
+	{name: "hba-rejects-monitor", do: `prepend $HBA 'host all pgproxy all reject'; reload`, cause: "pg_hba.conf"},
+	{name: "hba-rejects-monitor-unloaded", do: `prepend $HBA 'host all pgproxy 10.77.0.0/24 reject'`, cause: "pg_hba.conf"},
+	{name: "hba-local-password", do: `prepend $HBA 'local all postgres scram-sha-256'; reload`, cause: "pg_hba.conf"},
+	{name: "hba-local-password-unloaded", do: `prepend $HBA 'local all postgres scram-sha-256'`, cause: "pg_hba.conf"},
+	{name: "hba-unknown-map", do: `prepend $HBA 'local all postgres peer map=admins'; reload`, cause: "pg_hba.conf"},
+	{name: "hba-typo", do: `append $HBA 'host all all 10.78.0.0/24 scram'`, cause: "pg_hba.conf"},
+	{name: "hba-removed", do: `remove $HBA`, cause: "pg_hba.conf"},
+	{name: "hba-unreadable", do: `give_to_root 600 $HBA`, cause: "pg_hba.conf"},
+	{name: "hba-rule-added", do: `append $HBA 'host app app 10.78.0.0/24 scram-sha-256'; reload`},
+	{name: "hba-rejects-others-unloaded", do: `prepend $HBA 'host all all 10.79.0.0/16 reject'; prepend $HBA 'host all intern all reject'`},
+	{name: "ident-typo", do: `append $CONF/pg_ident.conf 'admins root'`},
+
+	// Settings.
+	{name: "conf-syntax-error", do: `configure "work_mem = 4 MB"`, cause: "postgresql.conf"},
+	{name: "conf-unknown-setting", do: `configure "wal_keep_segments = 64"; reload`, cause: "wal_keep_segments"},
+	{name: "conf-invalid-value", do: `configure "wal_compression = fast"`, cause: "wal_compression"},
+	{name: "conf-missing-include", do: `configure "include 'tuning.conf'"`, cause: "tuning.conf"},
+	{name: "conf-missing-locale", do: `configure "lc_monetary = 'de_DE.UTF-8'"`, cause: "lc_monetary"},
+	{name: "conf-unreadable", do: `give_to_root 600 $CONF/postgresql.conf`, cause: "postgresql.conf"},
+	{name: "conf-directory-removed", do: `remove $CONF/conf.d`, cause: "conf.d"},
+	{name: "conf-other-data-directory", do: `configure "data_directory = '/srv/main'"`, cause: "data_directory|/srv/main"},
+	{name: "conf-other-hba-file", do: `configure "hba_file = '/etc/postgresql/hba.conf'"`, cause: "hba.conf"},
+	{name: "reset-all", on: thePrimary, do: `for name in $(sed -n 's/ = .*//p' $DATA/postgresql.auto.conf | grep -v ^synchronous); do keep_setting $name; done; sql "ALTER SYSTEM RESET ALL"; reload`, cause: "listen_addresses"},
+	{name: "listen-on-localhost", do: `alter_system listen_addresses localhost`, cause: "listen_addresses"},
+	{name: "port-changed", do: `alter_system port 5433`}, // The agent passes the port itself.
+	{name: "wal-level-minimal", do: `alter_system wal_level minimal; reload`, cause: "wal_level"},
+	{name: "no-wal-senders", do: `alter_system max_wal_senders 0`, cause: "max_wal_senders"},
+	{name: "no-slots", do: `alter_system max_replication_slots 0`, cause: "max_replication_slots"},
+	{name: "hot-standby-off", do: `configure "hot_standby = off"`, cause: "hot_standby"},
+	{name: "all-connections-reserved", do: `configure "superuser_reserved_connections = 500"`, cause: "superuser_reserved_connections"},
+	{name: "huge-pages-required", do: `configure "huge_pages = on"; configure "huge_page_size = 1GB"`, cause: "huge_pages"},
+	{name: "shared-buffers-too-large", do: `configure "shared_buffers = 8TB"`, cause: "shared_buffers"},
+	{name: "standby-read-only", on: aStandby, do: `configure "default_transaction_read_only = on"; reload`, cause: "default_transaction_read_only"},
+	{name: "log-directory-missing", do: `configure "logging_collector = on"; configure "log_directory = '/var/log/database/main'"`, cause: "log_directory"},
+	{name: "work-mem-raised", do: `alter_system work_mem 9MB; reload`},
+	{name: "shared-buffers-raised", do: `configure "shared_buffers = 144MB"`},
+	{name: "custom-setting", do: `configure "app.tenant = 'none'"; configure "log_min_duration_statement = 5s"; reload`},
+	{name: "optional-include", do: `configure "include_if_exists 'tuning.conf'"`},
+	{name: "full-page-writes-off", do: `alter_system full_page_writes off; reload`, note: "unprepared|durability"},
+
+	// Files and their modes.
+	{name: "data-world-writable", do: `set_mode 777 $DATA`, cause: "mode|permissions"},
+	{name: "data-owned-by-root", do: `undo "chown postgres $DATA; chmod 700 $DATA"; chmod 770 $DATA; chown root $DATA`, cause: "own"},
+	{name: "auto-conf-owned-by-root", do: `give_to_root 600 $DATA/postgresql.auto.conf`, cause: "postgresql.auto.conf"},
+	{name: "version-file-unreadable", do: `give_to_root 600 $DATA/PG_VERSION`, cause: "PG_VERSION"},
+	{name: "wal-directory-read-only", do: `give_to_root 755 $DATA/pg_wal`, cause: "pg_wal"},
+	{name: "slot-directory-read-only", do: `give_to_root 755 $DATA/pg_replslot`, cause: "pg_replslot"},
+	{name: "empty-directory-removed", do: `remove_empty $DATA/pg_notify`, cause: "pg_notify"},
+	{name: "backup-label-left", on: thePrimary, do: `create $DATA/backup_label "START WAL LOCATION: 0/1000028 (file 000000010000000000000001)"; chown postgres $DATA/backup_label`, cause: "backup_label"},
+	{name: "recovery-signal-left", on: thePrimary, do: `create $DATA/recovery.signal`, cause: "recovery.signal"},
+	{name: "standby-signal-removed", on: aStandby, do: `remove $DATA/standby.signal`, cause: "standby.signal"},
+	{name: "log-owned-by-root", do: `give_to_root 644 $LOG`},
+	{name: "repl-password-file-changed", do: `replace /etc/pgproxy/repl.password 's/^/x/'`, cause: "repl.password"},
+	{name: "monitor-password-file-removed", do: `remove /etc/pgproxy/monitor.password`, cause: "monitor.password"},
+	{name: "secret-unreadable", do: `give_to_root 600 /etc/pgproxy/secret`, cause: "/etc/pgproxy/secret"},
+	{name: "pgproxy-yaml-typo", do: `append /etc/pgproxy/pgproxy.yaml 'pol: {size: 5}'`, cause: "pol"},
+	{name: "pgproxy-yaml-unreadable", do: `give_to_root 600 /etc/pgproxy/pgproxy.yaml`, cause: "pgproxy.yaml"},
+	{name: "password-file-rewritten", do: `keep /etc/pgproxy/repl.password; printf '%s\r\n' "$(cat /etc/pgproxy/repl.password)" >/etc/pgproxy/repl.password`},
+	{name: "data-group-readable", do: `set_mode 750 $DATA`},
+	{name: "notes-in-data", do: `create $DATA/README "Ask the DBA first."`},
+	{name: "private-file-in-data", do: `create $DATA/postgresql.auto.conf.bak; chmod 600 $DATA/postgresql.auto.conf.bak`, cause: "auto.conf.bak"},
+	{name: "log-rotated", do: `cp $LOG $LOG.1; : >$LOG`},
+	{name: "temporary-files-cleaned", do: `find /tmp /var/tmp -xdev -type f -delete`},
+
+	// Sockets and shared memory.
+	{name: "socket-removed", do: `remove /run/postgresql/.s.PGSQL.5432`, cause: `\.s\.PGSQL|socket`},
+	{name: "socket-directory-read-only", do: `give_to_root 755 /run/postgresql`, cause: "/run/postgresql"},
+	{name: "socket-directory-moved", do: `configure "unix_socket_directories = '/tmp'"`, cause: "unix_socket_directories"},
+	{name: "socket-directory-missing", do: `configure "unix_socket_directories = '/var/run/postgresql, /srv/sockets'"`, cause: "/srv/sockets"},
+	{name: "shared-memory-read-only", do: `set_mode 755 /dev/shm`, cause: "/dev/shm"},
+	{name: "socket-directory-added", do: `configure "unix_socket_directories = '/var/run/postgresql, /tmp'"`},
+
+	// Programs and libraries.
+	{name: "postgres-not-executable", do: `set_mode 644 $BIN/postgres`, cause: "cannot run postgres"},
+	{name: "pg-ctl-removed", do: `remove $BIN/pg_ctl`, cause: "pg_ctl"},
+	{name: "pg-controldata-truncated", do: `keep $BIN/pg_controldata; truncate -s 100 $BIN/pg_controldata`, cause: "pg_controldata"},
+	{name: "pg-rewind-removed", do: `remove $BIN/pg_rewind`, cause: "pg_rewind"},
+	{name: "pg-basebackup-removed", do: `remove $BIN/pg_basebackup`, cause: "pg_basebackup"},
+	{name: "libpq-removed", do: `remove /usr/lib/*/libpq.so.5.*`, cause: "libpq"},
+	{name: "libxml-removed", do: `remove /usr/lib/*/libxml2.so.2.*`, cause: "libxml2"},
+	{name: "walreceiver-removed", do: `remove $LIB/libpqwalreceiver.so`, cause: "libpqwalreceiver"},
+	{name: "time-zones-removed", do: `remove /usr/share/postgresql/15/timezonesets`, cause: "timezone"},
+	{name: "preload-missing", do: `configure "shared_preload_libraries = 'pg_stat_statements, timescaledb'"`, cause: "timescaledb"},
+	{name: "session-preload-missing", do: `configure "session_preload_libraries = absent"`, cause: "absent"},
+	{name: "preload-added", do: `configure "shared_preload_libraries = pg_stat_statements"`},
+	{name: "unused-programs-removed", do: `remove $BIN/pg_dump; remove $LIB/hstore.so`},
+
+	// Certificates. Debian's server has TLS with a self-signed certificate.
+	{name: "key-world-readable", do: `set_mode 644 $KEY`, cause: "snakeoil.key"},
+	{name: "key-removed", do: `remove $KEY`, cause: "snakeoil.key"},
+	{name: "key-of-another-certificate", do: `keep $KEY; new_certificate /dev/null $KEY -nodes`, cause: "snakeoil.key"},
+	{name: "key-with-passphrase", do: `keep $KEY $CERTIFICATE; new_certificate $CERTIFICATE $KEY -passout pass:secret`, cause: "snakeoil.key"},
+	{name: "certificate-truncated", do: `keep $CERTIFICATE; truncate -s 300 $CERTIFICATE`, cause: "snakeoil.pem"},
+	{name: "ca-file-missing", do: `configure "ssl_ca_file = '/etc/ssl/company.pem'"`, cause: "company.pem"},
+	{name: "certificate-renewed", do: `keep $KEY $CERTIFICATE; new_certificate $CERTIFICATE $KEY -nodes; reload`},
+
+	// Space and inodes.
+	{name: "data-disk-nearly-full", do: `fill $VOLUME 2000`, cause: "free|space|full"},
+	{name: "data-inodes-used-up", on: aStandby, do: `use_inodes $VOLUME 3`, cause: "inode"},
+	{name: "log-disk-full", do: `fill /var/log/postgresql 0`},
+	{name: "member-disk-nearly-full", do: `fill /var/lib/pgproxy 1000`, cause: "free|space|full"},
+	{name: "shared-memory-full", do: `fill /dev/shm 0`},
+	{name: "data-disk-half-full", do: `fill $VOLUME 800000`},
+
+	// Names.
+	{name: "listen-on-unknown-name", do: `alter_system listen_addresses 'localhost, db.invalid'`, cause: "listen_addresses"},
+	{name: "listen-on-spare-name", do: `alter_system listen_addresses '0.0.0.0, db.invalid'`},
+	{name: "host-renamed", do: `undo "hostname $(hostname)"; hostname renamed; append /etc/hosts '127.0.0.1 renamed'`},
+	{name: "name-server-absent", do: `keep /etc/resolv.conf; echo 'nameserver 10.77.0.99' >/etc/resolv.conf`},
+
+	// Firewalls. Most of them spare the connections that are open.
+	{name: "firewall-drops-new-postgresql", firewall: "input iifname != lo tcp dport 5432" + newConnections + "drop", cause: "5432"},
+	{name: "firewall-rejects-new-postgresql", firewall: "input iifname != lo tcp dport 5432" + newConnections + "reject with tcp reset", cause: "5432"},
+	{name: "firewall-drops-outgoing-postgresql", firewall: "output oifname != lo tcp dport 5432" + newConnections + "drop", cause: "5432"},
+	{name: "firewall-drops-new-members", firewall: "input iifname != lo tcp dport 9000" + newConnections + "drop", cause: "9000"},
+	{name: "firewall-drops-others", firewall: "input tcp dport { 22, 80 } drop"},
+
+	// Load.
+	{name: "server-busy", on: thePrimary, do: `for i in 1 2; do in_background nice $BIN/psql -d app -c 'SELECT count(*) FROM (SELECT generate_series(1, 1e8)) s'; done`},
+	{name: "server-full", do: `fill_server`, note: "server_full", brief: true},
+	{name: "table-locked", on: thePrimary, do: `in_background $BIN/psql -d app -c 'CREATE TABLE IF NOT EXISTS migrated ()' -c 'LOCK migrated; SELECT pg_sleep(60)'`},
+	{name: "backup-running", do: `in_background $BIN/psql -d app -c "SELECT pg_backup_start('nightly', true)" -c 'SELECT pg_sleep(60)'`},
+}

@@ -1,0 +1,158 @@
+package packages
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/netlab"
+)
+
+// checkInterval replaces both the minute between two checks and the delay of the check that confirms a defect.
+const checkInterval = 500 * time.Millisecond
+
+// A stage is a cluster of three booted hosts from init and join, on which acts run.
+type stage struct {
+	cluster
+	lab    *netlab.Lab
+	client *netlab.Host
+
+	round   round  // the current one
+	asked   string // name of the host on which pgproxy status runs
+	primary string // name of the primary when the cluster was last healthy
+	late    error  // the acts that status has named too late; they fail the test after the last round
+}
+
+func newStage(t *testing.T) *stage {
+	s := &stage{cluster: cluster{t, map[string]*machine{}}, lab: network(t), asked: "h1"}
+	var err error
+	if s.client, err = s.lab.Add("client", "10.77.0.50/24"); err != nil {
+		t.Fatal(err)
+	}
+	vocabulary, err := os.ReadFile("testdata/acts/host.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"h1", "h2", "h3"} {
+		host, err := s.lab.Add(name, addressOf(name)+"/24")
+		if err != nil {
+			t.Fatal(err)
+		}
+		before := fmt.Sprintf("%s; cat >/root/host.sh <<'END'\n%sEND\n(. /root/host.sh; own_disks)", shareMounts, vocabulary)
+		s.hosts[name] = bootFrom(t, host, name, debian, disk{before: before})
+	}
+	return s
+}
+
+// setUp follows the README, with synchronous replication, so that no trial may lose a row.
+func (s *stage) setUp() {
+	began := time.Now()
+	deb, _ := newDeb(s.t)
+	_, initialize, _ := threeCommands(s.t)
+	s.all(func(_ string, m *machine) {
+		m.put(deb)
+		m.runWithInput(fmt.Sprintf("[Service]\nEnvironment=PGPROXY_TEST_READINESS_INTERVAL=%v\n", checkInterval),
+			"install -D -m 644 /dev/stdin /etc/systemd/system/pgproxy.service.d/test.conf && dpkg -i "+downloaded)
+	})
+	h1 := s.hosts["h1"]
+	h1.server()
+	h1.sql("postgres", "CREATE ROLE root SUPERUSER LOGIN; CREATE ROLE nobody LOGIN; CREATE DATABASE rescue; ALTER SYSTEM SET log_checkpoints = off")
+	for i, join := range printedJoins(s.t, h1.run(initialize+" --synchronous --yes"), 2) {
+		s.hosts[fmt.Sprint("h", i+2)].run(join + " --yes")
+	}
+	s.awaitHealthy("the new cluster is healthy")
+	s.t.Logf("the cluster was set up in %v", time.Since(began).Round(time.Second))
+}
+
+func (s *stage) names() []string { return slices.Sorted(maps.Keys(s.hosts)) }
+
+func (s *stage) standbys() []string {
+	return slices.DeleteFunc(s.names(), func(name string) bool { return name == s.primary })
+}
+
+// sh runs commands on a host, with the functions and variables of testdata/acts/host.sh.
+func (s *stage) sh(name, commands string) string {
+	s.t.Helper()
+	return s.hosts[name].run("set -e; . /root/host.sh; " + commands)
+}
+
+// perform runs an act on a host, and returns the function that undoes it.
+func (s *stage) perform(a act, host string) (undo func()) {
+	s.t.Helper()
+	if a.firewall != "" {
+		hook, rule, _ := strings.Cut(a.firewall, " ")
+		s.nft(host, fmt.Sprintf("table inet %s { chain rules { type filter hook %s priority 0; %s; }; }", a.name, hook, rule))
+		return func() { s.nft(host, "delete table inet "+a.name) }
+	}
+	where := func() string {
+		if a.on == theCatalog {
+			return s.primary
+		}
+		return host
+	}
+	var commands []string
+	for line := range strings.Lines(s.sh(where(), a.do)) {
+		if command, ok := strings.CutPrefix(line, "undo: "); ok {
+			commands = slices.Insert(commands, 0, command)
+		} else if command, ok := strings.CutPrefix(line, "finally: "); ok {
+			commands = append(commands, command)
+		}
+	}
+	return func() { s.sh(where(), strings.Join(commands, "")) }
+}
+
+func (s *stage) nft(host, rules string) {
+	s.t.Helper()
+	if out, err := s.lab.Host(host).Command(s.t.Context(), "nft", rules).CombinedOutput(); err != nil {
+		s.t.Fatalf("%s: nft %s: %v\n%s", host, rules, err, out)
+	}
+}
+
+// poll repeats a check of the status until it passes or the limit is over.
+func (s *stage) poll(what string, limit time.Duration, check func(statusReport) error) error {
+	return await.Poll(s.t.Context(), what, func(context.Context) error {
+		report, err := s.hosts[s.asked].status()
+		if err != nil {
+			return err
+		}
+		return check(report)
+	}, await.Every(300*time.Millisecond), await.Limit(limit))
+}
+
+// healthy returns an error unless there is no problem, both standbys stream, and a failover would work. It sets s.primary.
+func (s *stage) healthy(report statusReport) error {
+	if err := report.complete(len(s.hosts)); err != nil || len(report.Trouble) > 0 {
+		return errors.Join(err, fmt.Errorf("the problems are %+v", report.Trouble))
+	}
+	if check := report.FailoverCheck; check.Answer != "yes" {
+		return fmt.Errorf("the answer about a failover is %+v, want yes", check)
+	}
+	s.primary = report.primary()
+	return nil
+}
+
+// reportFailure says how to repeat a round that has failed, and saves the logs.
+func (s *stage) reportFailure() {
+	if !s.t.Failed() && !s.t.Skipped() {
+		return
+	}
+	dir := programs + "/act-logs/" + strings.ReplaceAll(s.t.Name(), "/", "-")
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		s.t.Error(err)
+	}
+	for name, m := range s.hosts {
+		// The output shows an error.
+		logs, _ := m.try("", "pgproxy status; journalctl --no-pager -o short-precise -u pgproxy; cat /var/log/postgresql/*.log")
+		if err := os.WriteFile(dir+"/"+name, []byte(logs), 0o644); err != nil {
+			s.t.Error(err)
+		}
+	}
+	s.t.Logf("%s has the logs. To repeat the last round:\ngo test ./test/packages -v -run TestActs -acts %s", strings.TrimPrefix(dir, source+"/"), s.round)
+}
