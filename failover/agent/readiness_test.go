@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -81,7 +82,7 @@ func TestHiddenDamage(t *testing.T) {
 			if clean := err == nil && len(got) == 0; clean == (want == "") && (clean || slices.ContainsFunc(got, matches)) {
 				return nil
 			}
-			return fmt.Errorf("got the defects %#v and the error %v", got, err)
+			return errors.Join(fmt.Errorf("got the defects %#v", got), err)
 		}, await.Limit(30*time.Second))
 	}
 	awaitDefect("", 0)
