@@ -563,7 +563,7 @@ suites:
   - name: acts
     about: what operators and their tools do to a running host, and whether status names it
     stage: change
-    takes: 18m
+    takes: 20m
     needs: build packages-deps deps-failover
     folders: internal/readiness failover/agent/readiness... failover/agent/internal/local cmd/pgproxy/internal/member/readiness.go
     steps:

@@ -96,7 +96,7 @@ var acts = []act{
 	{name: "hot-standby-off", do: `configure "hot_standby = off"`, cause: "hot_standby"},
 	{name: "all-connections-reserved", do: `configure "superuser_reserved_connections = 500"`, cause: "superuser_reserved_connections"},
 	{name: "huge-pages-required", do: `configure "huge_pages = on"; configure "huge_page_size = 1GB"`, cause: "huge_pages"},
-	{name: "shared-buffers-too-large", do: `configure "shared_buffers = 8TB"`, cause: "shared_buffers"},
+	{name: "shared-buffers-too-large", do: `configure "shared_buffers = 4TB"`, cause: "shared_buffers"},
 	{name: "standby-read-only", on: aStandby, do: `configure "default_transaction_read_only = on"; reload`, cause: "default_transaction_read_only"},
 	{name: "log-directory-missing", do: `configure "logging_collector = on"; configure "log_directory = '/var/log/database/main'"`, cause: "log_directory"},
 	{name: "work-mem-raised", do: `alter_system work_mem 9MB; reload`},
