@@ -183,7 +183,7 @@ suites:
   - name: ci-packages
     about: installation, upgrade and removal of the deb, a short life following the manual, and a few acts of operators
     stage: ci
-    takes: 3m
+    takes: 3m30s
     needs: build packages-deps
     folders: $setup $packaging cmd/pgproxy internal/cluster
     steps:
