@@ -13,15 +13,13 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 )
 
-// unloggedQuery names the unlogged tables that have a page. It takes no lock, unlike pg_relation_size.
+// unloggedQuery names the unlogged tables that have a page. It takes no lock, unlike pg_relation_size. The agent must not
+// read the tables themselves, because planning that query could run their owners' functions as a superuser.
 const unloggedQuery = `SELECT format('%I.%I', nspname, relname) FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace
 	WHERE relpersistence = 'u' AND relkind = 'r' AND (pg_catalog.pg_stat_file(pg_catalog.pg_relation_filepath(c.oid), true)).size > 0 ORDER BY 1`
 
-// unloggedOptions keeps a table that is locked, or large and empty, from using up the time for the others.
-const unloggedOptions = "SET search_path = pg_catalog, pg_temp; SET lock_timeout = 50; SET statement_timeout = 500"
-
-// UnloggedTables names the unlogged tables of the running primary that have rows, as DATABASE.SCHEMA.TABLE. It includes
-// a table that it cannot read at once.
+// UnloggedTables names the unlogged tables of the running primary that have rows, as DATABASE.SCHEMA.TABLE. Deleted
+// rows count until VACUUM has removed them.
 func (a *Agent) UnloggedTables(ctx context.Context) (names []string, err error) {
 	databases := databasesWithInitForks(os.DirFS(a.server.DataDir()))
 	if len(databases) == 0 {
@@ -69,14 +67,12 @@ func (a *Agent) unloggedTablesOf(ctx context.Context, database string) (tables [
 	}
 	conn := query.Session{PgConn: pg}
 	defer query.Close(conn)
-	rows, err := query.Rows(ctx, conn, unloggedQuery)
-	if err == nil {
-		_, err = conn.Run(ctx, unloggedOptions)
+	if _, err := conn.Run(ctx, "SET search_path = pg_catalog, pg_temp"); err != nil {
+		return nil, err
 	}
+	rows, err := query.Rows(ctx, conn, unloggedQuery)
 	for _, row := range rows {
-		if has, err := query.Row(ctx, conn, "SELECT EXISTS (SELECT FROM ONLY "+row[0]+")"); err != nil || has[0] == "t" {
-			tables = append(tables, row[0])
-		}
+		tables = append(tables, row[0])
 	}
 	return tables, err
 }

@@ -27,7 +27,7 @@ func TestRestartAndUnloggedTables(tt *testing.T) {
 	t := startRestartTest(tt, rig.Options{})
 	h1 := t.in.Host("h1")
 	if _, err := h1.QueryApp(t.Context(), `CREATE UNLOGGED TABLE "My carts" AS SELECT 1 n; CREATE UNLOGGED TABLE empty (n int PRIMARY KEY);
-		CREATE UNLOGGED TABLE emptied AS SELECT 1; DELETE FROM emptied; SELECT 1`); err != nil {
+		CREATE UNLOGGED TABLE emptied AS SELECT 1; TRUNCATE emptied; SELECT 1`); err != nil {
 		t.Fatal(err)
 	}
 	const warning = `the switchover empties these unlogged tables: app.public."My carts"`
