@@ -24,22 +24,21 @@ type Lack struct {
 	Text string
 }
 
+// missingPrograms returns the programs of PostgreSQL that the agent cannot run, and the abilities that they are for.
+func (c Config) missingPrograms() (missing []string, blocks cluster.Ability) {
+	for _, p := range readiness.Programs(c.Storage != nil) {
+		if _, err := exec.LookPath(filepath.Join(c.BinDirectory, p.Name)); err != nil {
+			missing, blocks = append(missing, p.Name), blocks|p.Blocks
+		}
+	}
+	return missing, blocks
+}
+
 // Lacks returns the missing prerequisites that can be found without a server: missing binaries and files, and
 // invalid libpq options.
 func (c Config) Lacks() []Lack {
 	var all []Lack
-	var missing []string
-	for _, p := range readiness.Programs(c.Storage != nil) {
-		program := p.Name
-		path := program
-		if c.BinDirectory != "" {
-			path = filepath.Join(c.BinDirectory, program)
-		}
-		if _, err := exec.LookPath(path); err != nil {
-			missing = append(missing, program)
-		}
-	}
-	if len(missing) > 0 {
+	if missing, _ := c.missingPrograms(); len(missing) > 0 {
 		all = append(all, Lack{"agent.bin_directory", "cannot run " + strings.Join(missing, ", ") + installAdvice(c.BinDirectory, missing)})
 	}
 	if len(c.RebuildCommand) > 0 {
@@ -70,7 +69,9 @@ func (c Config) defects() (all []cluster.Defect) {
 	for _, l := range c.Lacks() {
 		d := cluster.Defect{Text: l.Key + ": " + l.Text}
 		switch l.Key {
-		case "agent.bin_directory", "agent.config_file":
+		case "agent.bin_directory":
+			_, d.Blocks = c.missingPrograms()
+		case "agent.config_file":
 			d.Blocks = cluster.CanStart | cluster.CanFollow
 		case "agent.replication.options":
 			d.Blocks = cluster.CanFollow

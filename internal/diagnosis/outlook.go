@@ -181,11 +181,21 @@ func (s *Snapshot) strictWouldWait(primary string, standbys []cluster.Backend) b
 
 // outlivesHost reports whether the other members could decide on a failover without the named one.
 func (s *Snapshot) outlivesHost(member string) bool {
-	if s.majority(func(m Member) bool { return !m.Lost && m.Name != member }) {
+	survives := func(m Member) bool { return !m.Lost && m.Name != member }
+	couldBeElected := func(candidate Member) bool {
+		return candidate.Votes && survives(candidate) && s.majority(func(m Member) bool { return survives(m) && !s.cannotDial(candidate.Name, m.Name) })
+	}
+	if slices.ContainsFunc(s.Members, couldBeElected) {
 		return true
 	}
 	fenceFails := s.FenceError != "" || slices.ContainsFunc(s.reporting(), func(m string) bool { return m != member && s.Reports[m].TwoHostsFault != "" })
 	return len(s.Members) == 2 && !slices.Contains(s.Indispensable, member) && !fenceFails
+}
+
+// cannotDial reports whether the check of one member has found that it can open no new connection to another.
+func (s *Snapshot) cannotDial(from, to string) bool {
+	l := s.Reports[from].Local
+	return l != nil && l.Readiness != nil && slices.ContainsFunc(l.Readiness.Defects, func(d cluster.Defect) bool { return d.Member == to })
 }
 
 func (s *Snapshot) lost(member string) bool {

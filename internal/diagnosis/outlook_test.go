@@ -29,6 +29,11 @@ func addDefect(s *Snapshot, backend string, blocks cluster.Ability, peer string)
 	r.Defects = append(r.Defects, cluster.Defect{Blocks: blocks, Peer: peer, Text: "the cause", Advice: "the advice"})
 }
 
+func blockPort(s *Snapshot, from, to string) {
+	r := s.Reports[from].Local.Readiness
+	r.Defects = append(r.Defects, cluster.Defect{Blocks: cluster.CanStart, Member: to, Text: "the cause"})
+}
+
 func TestFailoverOutlook(t *testing.T) {
 	three, two := []string{"h1", "h2", "h3"}, []string{"h1", "h2"}
 	never := cluster.Preference{Rank: -1}
@@ -45,6 +50,8 @@ func TestFailoverOutlook(t *testing.T) {
 		{three, func(s *Snapshot) { addDefect(s, "h3", cluster.CanFollow, "") }, AnswerPartly, "h3 could not rejoin"},
 		{three, func(s *Snapshot) { addDefect(s, "h1", cluster.CanStart, "") }, AnswerPartly, "h1 could not rejoin"},
 		{three, func(s *Snapshot) { s.Members[2].Lost = true }, AnswerPartly, "the loss of the whole host h1 would need an operator"},
+		{three, func(s *Snapshot) { blockPort(s, "h2", "h3") }, AnswerYes, "go to h2"},
+		{three, func(s *Snapshot) { blockPort(s, "h2", "h3"); blockPort(s, "h3", "h2") }, AnswerPartly, "the whole host h1"},
 		{three, func(s *Snapshot) { confirmedBy(s, "h3"); s.Members[2].Lost = true }, AnswerNo, "no running standby is known to have every commit"},
 		{three, func(s *Snapshot) { s.State.Backends[1].Preference, s.State.Backends[2].Preference = never, never }, AnswerNo, "failover_priority 0"},
 		{three, func(s *Snapshot) { s.State.FailoverOff = true }, AnswerNo, "turned it off"},

@@ -102,7 +102,7 @@ func blockedMembers(ctx context.Context, self string, links func() []cluster.Mem
 	}
 	for _, name := range slices.Sorted(maps.Keys(blocked)) {
 		all = append(all, cluster.Defect{
-			Blocks: cluster.CanStart, Advice: fmt.Sprintf("let new connections from %s to %s pass the firewall", self, name),
+			Blocks: cluster.CanStart, Member: name, Advice: fmt.Sprintf("let new connections from %s to %s pass the firewall", self, name),
 			Text: fmt.Sprintf("pgproxy cannot open a new connection to the member %s (%s), which its restart or an election would need", name, blocked[name]),
 		})
 	}
