@@ -465,8 +465,7 @@ pcp: {unix_socket: pcp.sock}
 		t.Errorf("status %d", status)
 	}
 	for _, want := range []string{
-		"h2 rejects the role repl from h1 (replication): no", "h2 rejects the role repl from h1 (database postgres, for pg_rewind): no",
-		"h3 rejects the role repl from h1 (replication): no", "h3 rejects the role repl from h1 (database postgres, for pg_rewind): no",
+		"h2 rejects the role repl from h1 (replication): no", "h3 rejects the role repl from h1 (replication): no",
 		"h1: the server refuses the monitor role: no", "h3: the server refuses the monitor role: no",
 		"cannot check the failover prerequisites of the local server: connect to the local server",
 	} {
@@ -522,10 +521,8 @@ pcp: {unix_socket: pcp.sock}
 	_, _, stderr := pgproxy(t, "check", "--servers", "-c", filepath.Join(dir, "pgproxy.yaml"))
 	const want = `warning: h2: the server has version 9.6.3, but pgproxy needs PostgreSQL 13 or later
 warning: h1: the server refuses the monitor role: no
-warning: h1 rejects the role repl from h2 (replication): no
-warning: h1 rejects the role repl from h2 (database postgres, for pg_rewind): no
-`
-	if !strings.HasSuffix(stderr, want) || strings.Count(stderr, "9.6.3") != 1 {
+warning: h1 rejects the role repl from h2 (replication): no; restore pgproxy's lines in pg_hba.conf`
+	if !strings.Contains(stderr, want) || !strings.Contains(stderr, "host replication,postgres repl") || strings.Count(stderr, "9.6.3") != 1 {
 		t.Errorf("got\n%s\nwant\n%s", stderr, want)
 	}
 }

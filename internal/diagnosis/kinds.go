@@ -525,7 +525,7 @@ var Kinds = []Kind{
 		Remedy:  "Run `pgproxy restart` when it is convenient.",
 	},
 	{
-		Name: "server_in_unit", Severity: Note, Public: unchanged,
+		Name: "server_in_unit", Severity: Note,
 		Text:    "an update of PostgreSQL would stop the primary and cause a failover, because it runs in %s",
 		Meaning: "The primary runs in its package's [systemd unit](start-stop.md#systemd), which the package stops during a [minor update](upgrades.md#postgresql-minor-upgrade).",
 		Remedy:  "Run `pgproxy restart` before the next update.",
