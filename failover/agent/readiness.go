@@ -36,6 +36,10 @@ type readinessWatch struct {
 	// dueSince is the start of the oldest check that has not been able to query the server, or nil.
 	dueSince atomic.Pointer[time.Time]
 
+	// refusedByRules has the lines of the logins that the HBA rules in effect seem to refuse. Real logins judge those, and
+	// behind NAT they come from other addresses than checkRules assumes.
+	refusedByRules atomic.Pointer[[]string]
+
 	checkMember func(context.Context) []cluster.Defect // see AlsoCheck; may be nil
 
 	// Only run uses the remaining fields.

@@ -104,7 +104,11 @@ func (a *Agent) checkReadiness(ctx context.Context) *checkResult {
 	c := a.newCheck(state.Backends, a.deps.Observations)
 	cfg := a.cfg
 	cfg.SetPaths(a.server.Paths()) // A major upgrade may have changed them.
-	if c.add(partHost, cfg.defects()...); state.Passive(a.deps.Backend) {
+	passive := state.Passive(a.deps.Backend)
+	if passive {
+		cfg.ConfigFile = "" // It may be on the disk.
+	}
+	if c.add(partHost, cfg.defects()...); passive {
 		return &c.result
 	}
 	return c.run(ctx)

@@ -245,7 +245,7 @@ func (c *readinessCheck) checkOutsideFiles(logFile string) {
 	}
 	if configured["logging_collector"] == "on" {
 		c.checkCreatable(inData(configured["log_directory"]), "log_directory")
-		if logFile != "" && disk.Exists(inData(logFile)) {
+		if logFile != "" && disk.Exists(inData(logFile)) && !c.onlySandboxed(unix.Access(inData(logFile), unix.W_OK)) {
 			c.checkAccess(inData(logFile), unix.W_OK, cluster.CanStart)
 		}
 	}
@@ -261,12 +261,21 @@ func (c *readinessCheck) checkCreatable(dir, setting string) {
 		existing = filepath.Dir(existing)
 	}
 	err := unix.Access(existing, unix.W_OK|unix.X_OK)
-	// A start command may create the directory with more privileges, and runs the server outside pgproxy's sandbox.
-	commandMayCope := c.a.cfg.StartCommand != "" && (existing != dir || errors.Is(err, unix.EROFS))
-	if err != nil && !commandMayCope {
-		c.cannotStart(fmt.Errorf("the server cannot write into %s (%s): %w", dir, setting, err),
-			readiness.Run(c.server.Name, "sudo install -d -o "+c.ownerName()+" "+readiness.Word(dir)))
+	commandMayCreate := c.a.cfg.StartCommand != "" && existing != dir // It may have more privileges.
+	if err == nil || commandMayCreate || c.onlySandboxed(err) {
+		return
 	}
+	advice := readiness.Run(c.server.Name, "sudo install -d -o "+c.ownerName()+" "+readiness.Word(dir))
+	ofPostgres := strings.Contains(dir, "postgres") || strings.Contains(dir, "pgsql") || strings.HasPrefix(dir, c.a.server.DataDir())
+	if existing == dir && !ofPostgres { // A directory such as /var/log must keep its owner.
+		advice = fmt.Sprintf("let %s write there, or change %s on %s", c.ownerName(), setting, c.server.Name)
+	}
+	c.cannotStart(fmt.Errorf("the server cannot write into %s (%s): %w", dir, setting, err), advice)
+}
+
+// onlySandboxed reports whether err may come from pgproxy's own sandbox, outside which a start command runs the server.
+func (c *readinessCheck) onlySandboxed(err error) bool {
+	return c.a.cfg.StartCommand != "" && errors.Is(err, unix.EROFS)
 }
 
 // checkPassfile checks the file from which the server and its tools read the replication role's password. The agent's
@@ -302,8 +311,13 @@ func (c *readinessCheck) checkRejoin() {
 	visit := func(rel string, _ fs.FileInfo) error {
 		if path := filepath.Join(data, rel); errors.Is(unix.Access(path, unix.R_OK), fs.ErrPermission) && !unreadable[rel] {
 			unreadable[rel] = true
+			advice := "move it away"
+			// The target of a link may belong to other programs.
+			if strings.HasPrefix(disk.Resolve(path), disk.Resolve(data)+"/") {
+				advice += ", or " + c.giveBack(path)
+			}
 			c.add(partServer, cluster.Defect{
-				Blocks: cluster.CanLead, Advice: "move it away, or " + c.giveBack(path),
+				Blocks: cluster.CanLead, Advice: advice,
 				Text: fmt.Sprintf("the server cannot read %s: while that file exists, no other server can be rebuilt or rewound from this one", path),
 			})
 		}

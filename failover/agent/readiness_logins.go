@@ -38,30 +38,25 @@ type loginAttempt struct {
 	from    netip.Addr // this host's address for that connection; zero for a Unix socket
 }
 
-// tryPeer makes the logins with which the local server would follow b.
+// tryPeer makes the logins with which the local server would follow b, until one fails. It makes one at a time, because
+// the role may have a connection limit.
 func (c *readinessCheck) tryPeer(ctx context.Context, b *cluster.Backend) peerLogins {
-	logins := readiness.ReplicationLogins(c.replication.User)
-	p := peerLogins{backend: b, attempts: make([]loginAttempt, len(logins))}
-	var both sync.WaitGroup
-	for i, l := range logins {
-		both.Go(func() {
-			attempt := &p.attempts[i]
-			attempt.Login = l
-			var conn query.Session
-			if conn, attempt.err = c.a.connectWith(ctx, b, l.Replication, attempt.watchDial); attempt.err != nil {
-				return
-			}
-			defer query.Close(conn)
-			if l.Replication {
-				return
-			}
+	p := peerLogins{backend: b}
+	for _, l := range readiness.ReplicationLogins(c.replication.User) {
+		attempt := loginAttempt{Login: l}
+		conn, err := c.a.connectWith(ctx, b, l.Replication, attempt.watchDial)
+		attempt.err = err
+		if p.attempts = append(p.attempts, attempt); err != nil {
+			break
+		}
+		if !l.Replication {
 			p.limits, _ = queryLimits(ctx, conn) // A result stays zero if its query fails.
 			if c.a.addressOf(b) != b.Address {
 				p.found, _ = Identify(ctx, conn.PgConn)
 			}
-		})
+		}
+		query.Close(conn)
 	}
-	both.Wait()
 	return p
 }
 

@@ -95,8 +95,8 @@ var fileSettings = []string{
 	"data_directory", "hba_file", "dynamic_shared_memory_type",
 }
 
-// valuesQuery returns the value of each of the given settings, and whether a restart may change it.
-const valuesQuery = `SELECT s.name, s.setting, s.source = 'command line' OR
+// valuesQuery returns the value of each of the given settings, whether it is from the command line, and whether the files differ.
+const valuesQuery = `SELECT s.name, s.setting, s.source = 'command line',
 		coalesce(f.setting NOT IN (s.setting, current_setting(s.name)), s.source = 'configuration file')
 	FROM pg_settings s LEFT JOIN (SELECT DISTINCT ON (1) lower(name) AS name, setting FROM pg_file_settings ORDER BY 1, seqno DESC) f USING (name)
 	WHERE s.name IN (%s)`
@@ -118,17 +118,21 @@ func (c *readinessCheck) readValues(ctx context.Context, conn query.Conn) (valid
 		return false, err
 	}
 	c.values = readiness.Values{Running: map[string]string{}, Configured: map[string]string{}}
-	ask := map[string]bool{"shared_preload_libraries": true} // Each question costs a process, and any one judges all files.
-	for _, row := range rows {
-		c.values.Running[row[0]], c.values.Configured[row[0]] = row[1], row[1]
-		if row[2] == "t" {
-			ask[row[0]] = true
-		}
-	}
 	host, err := c.a.server.Startup()
 	if err != nil {
 		c.cannotStart(err, "correct that file on "+c.server.Name)
 		return false, nil
+	}
+	// The agent cannot see the options that a start command or pg_ctl adds, and assumes that they stay as they are.
+	hiddenOptions := c.a.cfg.StartCommand != "" || len(host.Control) > 0
+	ask := map[string]bool{"shared_preload_libraries": true} // Each question costs a process, and any one judges all files.
+	kept := map[string]bool{}
+	for _, row := range rows {
+		name, fromOption, filesDiffer := row[0], row[2] == "t", row[3] == "t"
+		c.values.Running[name], c.values.Configured[name] = row[1], row[1]
+		if kept[name] = fromOption && hiddenOptions; !kept[name] && (fromOption || filesDiffer) {
+			ask[name] = true
+		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(ask)) {
 		value, err := c.a.server.ConfiguredValue(ctx, slices.Concat(c.a.server.ConfigOption(), host.Options), name)
@@ -138,7 +142,9 @@ func (c *readinessCheck) readValues(ctx context.Context, conn query.Conn) (valid
 			c.add(partServer, cluster.Defect{Blocks: cluster.AllAbilities, Text: oneLine(err), Advice: "correct that file on " + c.server.Name})
 			return false, nil
 		}
-		c.values.Configured[name] = value
+		if !kept[name] {
+			c.values.Configured[name] = value
+		}
 	}
 	return true, nil
 }
@@ -215,12 +221,14 @@ func (c *readinessCheck) checkRules(ctx context.Context, conn query.Conn) error 
 	}
 	loaded := time.UnixMicro(int64(hba.Loaded * 1e6))
 	edited := changedAfter(hba.File, loaded) || slices.ContainsFunc(hba.Rules, func(r readiness.Rule) bool { return changedAfter(r.File, loaded) })
-	if !edited && c.values.Configured["ssl"] == c.values.Running["ssl"] {
-		return nil
+	inEffect := !edited && c.values.Configured["ssl"] == c.values.Running["ssl"]
+	var refused, lines, refusedBefore []string
+	if before := c.a.readiness.refusedByRules.Load(); before != nil && !inEffect {
+		refusedBefore = *before
 	}
-	var refused, lines []string
 	try := func(who string, attempt readiness.Attempt, line string) {
-		if attempt.TLS = c.values.Configured["ssl"] == "on"; attempt.Refused(hba.Rules) && !slices.Contains(lines, line) {
+		known := slices.Contains(lines, line) || slices.Contains(refusedBefore, line)
+		if attempt.TLS = c.values.Configured["ssl"] == "on"; attempt.Refused(hba.Rules) && !known {
 			refused, lines = append(refused, who), append(lines, line)
 		}
 	}
@@ -240,7 +248,9 @@ func (c *readinessCheck) checkRules(ctx context.Context, conn query.Conn) error 
 			}
 		}
 	}
-	if len(refused) > 0 {
+	if inEffect {
+		c.a.readiness.refusedByRules.Store(&lines)
+	} else if len(refused) > 0 {
 		c.add(partServer, cluster.Defect{
 			Blocks: cluster.AllAbilities, Advice: admitAdvice(c.server.Name, lines...),
 			Text: fmt.Sprintf("after the next reload, %s would refuse %s", filepath.Clean(hba.File), strings.Join(refused, ", ")),

@@ -131,4 +131,12 @@ func TestHiddenDamage(t *testing.T) {
 		repair()
 		awaitDefect("", 0)
 	}
+	// The other hosts' real logins judge the rules in effect, even if the file is touched later.
+	edit("pg_hba.conf", func(old string) string { return "host replication all all reject\n" + old })
+	reload()
+	awaitDefect("", 0)
+	edit("pg_hba.conf", func(old string) string { return old + "# a comment\n" })
+	if got, err := h1.agent.Defects(t.Context()); err != nil || len(got) > 0 {
+		t.Errorf("after a comment was added to pg_hba.conf, the defects are %v (%v), want none", got, err)
+	}
 }

@@ -41,7 +41,7 @@ func TestSettings(t *testing.T) {
 		{"alone", with(func(s *Server) { s.Others = 0 }), changed(), changed("listen_addresses", ""), cluster.CanStart, "after a restart"},
 		{"pending", three, changed(), changed("hot_standby", "off"), cluster.CanStart, `hot_standby would be "off"`},
 		{"pending and alone", with(func(s *Server) { s.Others = 0 }), changed(), changed("hot_standby", "off"), 0, "after a restart"},
-		{"repaired", three, changed("max_wal_senders", "3"), changed(), cluster.CanLead, "backup; run `sudo pgproxy restart`"},
+		{"repaired", three, changed("max_wal_senders", "2"), changed(), cluster.CanLead, "backup; run `sudo pgproxy restart`"},
 		{"few slots", with(func(s *Server) { s.OtherSlots = 9 }), changed(), changed(), cluster.CanLead, "max_replication_slots = '15'"},
 		{"slower", three, changed("wal_log_hints", "off"), changed("wal_log_hints", "off"), 0, "and then `sudo pgproxy restart`"},
 		{"checksums", with(func(s *Server) { s.Checksums = true }), changed("wal_log_hints", "off"), changed("wal_log_hints", "off"), none, ""},

@@ -39,14 +39,14 @@ type Setting struct {
 func Settings(s Server) []Setting {
 	asStandby := func(effect string) string { return when(!s.OnDRBD, effect) }
 	forStandbys := func(effect string) string { return when(!s.OnDRBD || s.Others > 0, effect) }
-	senders, slots := s.Others+2, s.Others+s.OtherSlots
+	senders, slots := s.Others+1, s.Others+s.OtherSlots
 	all := []Setting{
 		// The other hosts copy listen_addresses, so pgproxy init cannot name an address.
 		{"listen_addresses", "*", true, "", "the other members could not connect", cluster.AllAbilities},
 		{"wal_level", "replica", true, "replica", forStandbys("no standby can replicate from this server"), cluster.CanLead},
 		{"hot_standby", "on", true, "on", asStandby("as a standby, this server cannot be queried and is never promoted"), cluster.CanLead | cluster.CanFollow},
-		{"max_wal_senders", strconv.Itoa(max(10, senders)), true, strconv.Itoa(senders), forStandbys(
-			fmt.Sprintf("as the primary, this server needs %d, one for each standby and two for a base backup", senders)), cluster.CanLead},
+		{"max_wal_senders", strconv.Itoa(max(10, senders+1)), true, strconv.Itoa(senders), forStandbys(
+			fmt.Sprintf("as the primary, this server needs %d, one for each standby and one more for a base backup", senders)), cluster.CanLead},
 		{"max_replication_slots", strconv.Itoa(max(10, slots+4)), true, strconv.Itoa(slots), forStandbys(
 			fmt.Sprintf("this server needs %d, one for each other server plus %d for slots that are not pgproxy's", slots, s.OtherSlots)), cluster.CanLead},
 		{"full_page_writes", "on", false, "on", forStandbys("no other server can be rewound from this one"), 0},
