@@ -28,7 +28,7 @@ func (p *Pool) Ask(b cluster.Backend, database, sql string) (row []string, err e
 	if err != nil {
 		return nil, err
 	}
-	defer p.background.Done()
+	defer p.endBorrowing(c)
 	bp := c.userPool.pool
 	row, failed, err := runBorrowed(c, sql, c.userPool.key.Mode)
 	if err != nil {
@@ -50,7 +50,7 @@ func (p *Pool) Ask(b cluster.Backend, database, sql string) (row []string, err e
 	return row, nil
 }
 
-// borrow takes the most recently used idle connection to a database out of its pool. The caller must call p.background.Done.
+// borrow takes the most recently used idle connection to a database out of its pool. The caller must call endBorrowing.
 func (p *Pool) borrow(b cluster.Backend, database string) (c *BackendConn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -64,7 +64,7 @@ func (p *Pool) borrow(b cluster.Backend, database string) (c *BackendConn, err e
 		case key.Database != database || key.Replication:
 		case len(up.idle) > 0:
 			last := up.idle[len(up.idle)-1]
-			if usable := !last.askFailed && bp.pendingCheck(last) == nil; usable && (c == nil || last.idleSince.After(c.idleSince)) {
+			if usable := !last.askFailed && p.mu.borrowed[last.ID] == nil && bp.pendingCheck(last) == nil; usable && (c == nil || last.idleSince.After(c.idleSince)) {
 				c = last
 			}
 		case up.mode == Transaction && up.reserved > up.pinned:
@@ -77,7 +77,20 @@ func (p *Pool) borrow(b cluster.Backend, database string) (c *BackendConn, err e
 	c.userPool.remove(len(c.userPool.idle) - 1)
 	c.status = connCleaning
 	p.background.Add(1)
+	if p.mu.borrowed == nil {
+		p.mu.borrowed = map[uint64]chan struct{}{}
+	}
+	p.mu.borrowed[c.ID] = make(chan struct{})
 	return c, nil
+}
+
+// endBorrowing wakes the callers of AcquireExact that wait for c.
+func (p *Pool) endBorrowing(c *BackendConn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	close(p.mu.borrowed[c.ID])
+	delete(p.mu.borrowed, c.ID)
+	p.background.Done()
 }
 
 // runBorrowed runs the query of Ask. failed is the server's error message. After err, c must not be used again.

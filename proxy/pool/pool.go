@@ -75,6 +75,8 @@ type Pool struct {
 		poolLock
 		cfg    Settings
 		routes map[string]RouteConfig // by User.Route
+		// borrowed maps the ID of each connection that Ask is using to a channel that is closed afterward.
+		borrowed map[uint64]chan struct{}
 		// awaitingPrimary holds the requests (*Waiter) that are waiting for a usable primary, in order of
 		// arrival.
 		awaitingPrimary list.List
@@ -269,9 +271,21 @@ func (p *Pool) TryAcquire(b cluster.Backend, r *Request) (lc *LeasedConn, ok boo
 
 // AcquireExact returns the connection with the given ID if it is idle and nobody else has used it since the
 // caller did. uses is the checkout count (BackendConn.Uses) that the caller last saw. It returns nil if that
-// connection is not available.
+// connection is not available. It waits while Ask is using it.
 func (p *Pool) AcquireExact(ctx context.Context, b cluster.Backend, r *Request, id, uses uint64) *LeasedConn {
-	lc, check := p.tryAcquireIdle(b, r, func(up *userPool) *BackendConn { return up.takeExact(r, id, uses) })
+	var returned chan struct{}
+	take := func(up *userPool) *BackendConn {
+		returned = p.mu.borrowed[id]
+		return up.takeExact(r, id, uses)
+	}
+	lc, check := p.tryAcquireIdle(b, r, take)
+	if lc == nil && returned != nil {
+		select {
+		case <-returned:
+			lc, check = p.tryAcquireIdle(b, r, take)
+		case <-ctx.Done():
+		}
+	}
 	if check.healthy(ctx, ctx) {
 		return lc
 	}

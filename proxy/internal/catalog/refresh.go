@@ -254,5 +254,6 @@ func (r *refresh) install(cat *lb.Catalog, behind bool) bool {
 	if cat.Size() > old.Catalog.Size() {
 		d.cache.grown.Set()
 	}
-	return !now.Trust.Outdated() && listening == d.mu.listening
+	// A slow load may have expired already. It is repeated only when the catalog is used.
+	return now.Trust <= TrustExpired && listening == d.mu.listening
 }

@@ -244,3 +244,17 @@ func TestWatchesDoNotTakeTurns(t *testing.T) {
 		}
 	})
 }
+
+func TestSlowLoadIsNotRepeatedWithoutUse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCrowdedTest(t)
+		w.noConnection.Store(true)
+		w.loadTime.Store(int64(maxAge + time.Second))
+		w.logIn(t, "app")
+		advance(time.Minute)
+		before := w.loads.Load()
+		if advance(time.Minute); w.loads.Load() != before {
+			t.Errorf("an unused database was loaded %d times in a minute, want 0", w.loads.Load()-before)
+		}
+	})
+}
