@@ -229,7 +229,9 @@ func (d *Deps) askShared(ctx context.Context, member, verb string, doc *cluster.
 	}
 	ctx, cancel := context.WithTimeout(ctx, sharedStepTimeout+time.Second)
 	defer cancel()
-	if err := d.callMember(ctx, member, verb, doc, &v); err != nil {
+	if err := d.callMember(ctx, member, verb, doc, &v); verb == parseSharedVerb && isUnknownRequest(err) {
+		v.Error = "its member runs an earlier release, which cannot check the settings in a dry run"
+	} else if err != nil {
 		v.Error = "it does not respond: " + err.Error()
 	}
 	return v

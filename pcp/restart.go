@@ -238,7 +238,7 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 // markDue decides which servers the run restarts, and returns the plan's notes on them.
 func (run *restartRun) markDue(v planned.View, servers []*restartServer) (notes []string) {
 	state, o := v.State, run.options
-	resumes := state.Restart.Resumable(v.Now)
+	resumes := state.Restart.Resumable(v.Now) && state.Restart.Node == o.Node
 	if resumes {
 		notes = append(notes, "this continues an interrupted restart")
 	}
@@ -291,7 +291,11 @@ func (run *restartRun) rank(v planned.View, servers []*restartServer) (standbys 
 			} else if s.passedOver == "" {
 				s.passedOver = v.Obstacle(run.change(s.name))
 			}
-			standbys = append(standbys, s)
+			if slices.Contains(run.options.Steps, RestartStep{Action: restartSwitchover, Node: servers[0].name, To: s.name}) {
+				standbys = slices.Insert(standbys, 0, s) // A change of the lag does not overrule the confirmed target.
+			} else {
+				standbys = append(standbys, s)
+			}
 		}
 	}
 	return standbys
@@ -426,7 +430,7 @@ func (run *restartRun) checkServers(ctx context.Context, state *cluster.State) (
 		if !takesPart(b) {
 			continue
 		}
-		s := &restartServer{name: b.Name}
+		s := &restartServer{name: b.Name, position: i}
 		if b.Name == state.Primary {
 			servers[0] = s
 		} else {

@@ -35,7 +35,7 @@ func (run *restartRun) begin(ctx context.Context) (err error) {
 		}
 		run.s.restartRun.Store(state.Epoch + 1) // the ID that the run gets
 		var next cluster.State
-		if next, _, err = run.s.propose(ctx, run.r, cluster.Command{Kind: cluster.KindRestart, Due: run.due, Expect: state.Epoch}); err == nil {
+		if next, _, err = run.s.propose(ctx, run.r, cluster.Command{Kind: cluster.KindRestart, Backend: run.options.Node, Due: run.due, Expect: state.Epoch}); err == nil {
 			run.id = next.Restart.ID
 			return nil
 		}
@@ -66,10 +66,12 @@ func (s *Server) cancelRestart(ctx context.Context, r *request) error {
 	}
 	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
 		run := state.Restart
-		switch {
-		case run == nil || run.AfterUpdate():
+		switch none := run == nil || run.AfterUpdate(); {
+		case none && s.restarting.Load():
+			return true, conflict("a pgproxy restart on %s is still making its plan; interrupt that command, or cancel it when it has begun", s.deps.Member)
+		case none:
 			return true, r.out.endUnchanged("no run of pgproxy restart is unfinished")
-		case run.Standby != "": // The leader limits this step.
+		case run.Standby != "", state.Operation != nil && state.Operation.Kind == cluster.Switchover: // The leader limits these steps.
 			return false, nil
 		}
 		_, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindRestart, Off: true, Forced: true, Expect: state.Epoch})
@@ -85,7 +87,7 @@ func (s *Server) cancelRestart(ctx context.Context, r *request) error {
 	})
 }
 
-// CancelRestart ends an unfinished run of Restart, whether or not its command is still running. It waits while a standby
+// CancelRestart ends an unfinished run of Restart, whether or not its command is still running. It waits while a server
 // is being restarted.
 func (c *Client) CancelRestart(ctx context.Context) (string, error) {
 	return c.streamRestart(ctx, "restart/cancel", RestartOptions{}, new(RestartPlan), func(Event) error { return nil })

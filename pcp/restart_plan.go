@@ -40,6 +40,7 @@ func (s RestartStep) String() string {
 type restartServer struct {
 	cluster.RestartCheck
 	name         string
+	position     int  // index among the backends
 	due          bool // true if the server has to be restarted
 	outdated     bool // the server runs a replaced program, and may be unable to reconnect to a primary
 	disconnected bool // the server is outdated and does not stream
@@ -67,6 +68,8 @@ func (s *restartServer) below(own func(cluster.Limit) uint64, other *restartServ
 // the end each server runs with the limits of its own files. standbys has the best successor first.
 func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartStep, error) {
 	target := switchoverTarget(primary, standbys)
+	// The order of the steps must not depend on lag, because it has to equal the one that the operator has confirmed.
+	standbys = slices.SortedStableFunc(slices.Values(standbys), func(a, b *restartServer) int { return a.position - b.position })
 	// A disconnected standby comes first, so that it can confirm commits while the others restart.
 	disconnected := slices.DeleteFunc(slices.Clone(standbys), func(s *restartServer) bool { return !s.disconnected })
 	standbys = append(disconnected, slices.DeleteFunc(slices.Clone(standbys), func(s *restartServer) bool { return s.disconnected })...)
@@ -80,6 +83,7 @@ func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartS
 		return append(steps, RestartStep{Action: restartSwitchover, Node: primary.name, To: target.name}), nil
 	}
 	var before, after []RestartStep
+	stopsStream := slices.ContainsFunc(standbys, func(s *restartServer) bool { return s.due && !s.disconnected })
 	for _, s := range standbys {
 		if i := s.below(configured, primary, configured); i >= 0 && (s.due || primary.due) {
 			return nil, conflict("%s is %d in the files of %s, but a standby needs at least the %d of the primary %s; make the change on every server",
@@ -90,6 +94,8 @@ func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartS
 		switch {
 		case !s.due && primary.due && raised >= 0:
 			return nil, conflict("the restart raises %s on %s, but a standby needs that value first; restart %s before it", s.Limits[raised].Name, primary.name, s.name)
+		case !s.due && s.outdated && (primary.due || s.disconnected && stopsStream):
+			return nil, conflict("PostgreSQL was updated on %s, which may be unable to stream until its own restart; restart %[1]s first", s.name)
 		case !s.due:
 		case !primary.due && lowered >= 0:
 			return nil, conflict("the restart lowers %s on %s, but the primary needs that value first; restart %s before it", s.Limits[lowered].Name, s.name, primary.name)

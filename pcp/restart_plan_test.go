@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/planned"
@@ -216,5 +217,40 @@ func TestRestartOrderAfterUpdate(t *testing.T) {
 	}
 	if want := []string{"h3", "h2", "h1", "h3", "h2"}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("orderRestart = %v, %v; want %v", got, err, want)
+	}
+}
+
+// TestRestartOfOneServerAfterUpdate checks that the restart of one server never leaves only standbys that cannot stream.
+func TestRestartOfOneServerAfterUpdate(t *testing.T) {
+	for _, tt := range []struct {
+		node, disconnected string
+		refused            bool
+	}{{"h1", "", true}, {"h2", "h3", true}, {"h2", "", false}, {"h3", "h3", false}} {
+		server := func(name string) *restartServer {
+			return &restartServer{name: name, due: name == tt.node, outdated: true, disconnected: name == tt.disconnected, passedOver: "kept"}
+		}
+		if _, err := orderRestart(server("h1"), []*restartServer{server("h2"), server("h3")}); (err != nil) != tt.refused {
+			t.Errorf("%+v: the error is %v, want one: %t", tt, err, tt.refused)
+		}
+	}
+}
+
+func TestRestartStepsIgnoreRank(t *testing.T) {
+	h2, h3 := &restartServer{name: "h2", position: 1, due: true}, &restartServer{name: "h3", position: 2, due: true}
+	steps, err := orderRestart(&restartServer{name: "h1", due: true}, []*restartServer{h3, h2})
+	const want = "[restart the standby h2 restart the standby h3 switch over to h3, which restarts h1 as a standby]"
+	if err != nil || fmt.Sprint(steps) != want {
+		t.Errorf("orderRestart = %v, %v; want %s", steps, err, want)
+	}
+}
+
+// TestRestartResumesOnlyItsScope checks that the remains of pgproxy restart h2 do not shorten a restart of all servers.
+func TestRestartResumesOnlyItsScope(t *testing.T) {
+	for node, want := range map[string][]string{"h2": {"h1", "h2"}, "": {"h2"}} {
+		now, run := time.Now(), new(restartRun)
+		state := &cluster.State{Primary: "h1", Restart: &cluster.Restart{Since: now, Node: node, Due: []string{"h2"}}}
+		if run.markDue(planned.View{State: state, Now: now}, []*restartServer{{name: "h1"}, {name: "h2"}}); !slices.Equal(run.due, want) {
+			t.Errorf("after a run for %q, the due servers are %v, want %v", node, run.due, want)
+		}
 	}
 }

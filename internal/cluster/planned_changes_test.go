@@ -16,6 +16,10 @@ func TestPlannedChangesNeedRelease140(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+		apply(Command{Kind: KindRestart, Backend: "h2", Due: []string{"h2"}})
+		if got := s.Restart.Node == "h2"; got != want {
+			t.Errorf("at level %d, a restart records its only server: %t, want %t", level, got, want)
+		}
 		apply(Command{Kind: KindRestart, Off: true, Forced: true})
 		if got := s.Events[len(s.Events)-1].Kind == EventRestartCanceled; got != want {
 			t.Errorf("at level %d, the event of a canceled restart is used: %t, want %t", level, got, want)

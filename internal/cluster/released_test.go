@@ -33,6 +33,7 @@ var unreleased = []string{
 	"cluster.Change unlogged,omitempty bool",
 	"cluster.Command unlogged,omitempty bool",
 	"cluster.Operation unlogged,omitempty bool",
+	"cluster.Restart node,omitempty string",
 }
 
 // TestReleasedLevelsAreFrozen compares the fields and values of State and Command with those of the releases. A member

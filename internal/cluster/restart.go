@@ -16,6 +16,8 @@ type Restart struct {
 	ID    uint64    `json:"id"` // epoch at which the current run began; never reused
 	Since time.Time `json:"since"`
 	Due   []string  `json:"due,omitempty"` // backends that have not been restarted yet
+	// Node is the only server that the operator has asked to restart, or "". It requires Release140.
+	Node string `json:"node,omitempty"`
 	// Standby is the standby that is being restarted, or "". Request is the epoch at which the last restart
 	// of a standby was requested, and Failed is the reason why that restart failed.
 	Standby string `json:"standby,omitempty"`
@@ -70,6 +72,9 @@ func (e *edit) planRestart(c Command) error {
 	case !c.Off:
 		e.addEvent(Event{Kind: EventRestartBegins, Reason: c.Reason, Cause: c.Cause})
 		e.Restart = &Restart{ID: e.Epoch, Since: e.at, Due: slices.Clone(c.Due)}
+		if e.Format >= Release140 {
+			e.Restart.Node = c.Backend
+		}
 	case e.Restart != nil && c.Forced && e.Format >= Release140:
 		e.addEvent(Event{Kind: EventRestartCanceled, Reason: c.Reason, Cause: c.Cause})
 		e.Restart = nil

@@ -123,9 +123,12 @@ func primaryOf(nodes []pcp.Node) string {
 	return ""
 }
 
+// isPrimary reports whether node is the primary, is up, and is not being replaced.
 func isPrimary(ctx context.Context, client *pcp.Client, node string) bool {
 	nodes, _ := client.Nodes(ctx) // The command itself reports the error.
-	return primaryOf(nodes) == node
+	w, _ := client.Watchdog(ctx)
+	isUp := func(n pcp.Node) bool { return n.Name == node && n.Status == "up" }
+	return primaryOf(nodes) == node && slices.ContainsFunc(nodes, isUp) && w.Operation == nil
 }
 
 // adoptPrompt returns the confirmation prompt for adopting node.
