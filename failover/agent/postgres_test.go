@@ -211,10 +211,10 @@ func (w *world) observations() map[string]cluster.Observation {
 		}
 		l := a.Local()
 		if names := w.syncNames.Load(); l.Server == cluster.ServerPrimary && names != nil {
-			all[name] = cluster.Observation{Backend: name, At: time.Now(), Ready: true, Role: cluster.RolePrimary, SyncNames: *names}
+			all[name] = cluster.Observation{Backend: name, At: time.Now(), Alive: true, Ready: true, Role: cluster.RolePrimary, SyncNames: *names}
 		}
 		if l.Server == cluster.ServerStandby {
-			all[name] = cluster.Observation{Backend: name, At: time.Now(), Role: cluster.RoleStandby, Timeline: l.Timeline, ReplayLSN: l.End}
+			all[name] = cluster.Observation{Backend: name, At: time.Now(), Alive: true, Role: cluster.RoleStandby, Timeline: l.Timeline, ReplayLSN: l.End}
 		}
 	}
 	return all
