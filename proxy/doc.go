@@ -59,7 +59,6 @@
 //	                       PgBouncer console                                           shutdown
 //	Server.scaleLoops      moves sessions between loops     a timer                    after the last session
 //	stallWatch.run         samples the loops' CPU time      a timer                    after the last session
-//	Server.useHugePages    remaps the program's code        the start                  when done
 //	Server.watchPeers      ends connections to dead peers   a timer                    after the last session
 //	upstream.Cluster.Run   updates the routing, announces   cluster state, lease,      after the last session
 //	                       pauses and switchover drains     probes, reloads, a timer

@@ -11,7 +11,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/pgproxy/pgproxy/proxy/internal/hugepages"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 )
@@ -65,13 +64,6 @@ func newLoops(cfg *ListenConfig, log *slog.Logger) ([]*eventLoop, error) {
 		log.Info("event loops use epoll, because the kernel does not support or allow io_uring", "loops", n, "err", refused)
 	}
 	return loops, nil
-}
-
-// useHugePages maps the program in huge pages if the host allows that. It may block.
-func (s *Server) useHugePages() {
-	if err := hugepages.MapProgram(); err != nil {
-		s.log.Info("program code stays in ordinary pages, which costs a few percent of CPU time", "err", err)
-	}
 }
 
 // AutoDriver returns the driver that DriverAuto selects in this process.

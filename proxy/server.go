@@ -154,7 +154,6 @@ func (s *Server) Run(ctx context.Context) error {
 	var pooled sync.WaitGroup
 	pooled.Go(func() { s.serve(accepting) })
 	pooled.Go(func() { s.watchPeers(pooling) })
-	pooled.Go(s.useHugePages)
 	pooled.Go(func() { s.stalls.run(pooling, s.loops, s.cluster.Metrics.Stalls, s.log) })
 	looping, stopLooping := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopLooping()
