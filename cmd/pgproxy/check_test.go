@@ -425,7 +425,7 @@ func reference(t *testing.T) string {
 // TestCheckServers checks that only --servers connects to the servers, and that it connects to all of them
 // concurrently. The fake servers respond only after all logins have arrived.
 func TestCheckServers(t *testing.T) {
-	const logins = 7 // two for each of the other servers, plus the monitor role's logins
+	const logins = 5 // the first one to each of the other servers, plus the monitor role's logins
 	var there atomic.Int32
 	all := make(chan struct{})
 	var addresses []any
