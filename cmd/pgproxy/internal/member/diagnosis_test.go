@@ -158,8 +158,10 @@ var provoke = map[string]func(*situation){
 		s.h1.Local.MoreSettings = cluster.Values{"hot_standby_feedback": "on"}
 		s.h2.Local.MoreSettings, s.h2.Local.Delayed = s.h1.Local.MoreSettings, true
 	},
-	"server_in_unit":     func(s *situation) { s.h1.ServerUnit = "postgresql.service" },
-	"restart_unfinished": func(s *situation) { s.state.Restart = &cluster.Restart{Since: time.Now(), Due: []string{"h2"}} },
+	"server_in_unit": func(s *situation) { s.h1.ServerUnit = "postgresql.service" },
+	"restart_unfinished": func(s *situation) {
+		s.state.Restart, s.h1.RestartRun = &cluster.Restart{ID: 1, Since: time.Now(), Due: []string{"h2"}}, 1
+	},
 	"libraries_outdated": func(s *situation) { s.h2.Local.OldLibraries = []string{mark} },
 	"server_outdated": func(s *situation) {
 		s.deps.Managed, s.h2.Local.Server, s.h2.Local.Update = true, cluster.ServerStandby, &cluster.Update{Fault: mark}
