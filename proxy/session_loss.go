@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -58,7 +59,7 @@ func (s *clientSession) readFailed(sv *attachedConn, err error) {
 		return
 	}
 	sv.closed, sv.state, sv.queue = true, writeFailed, nil
-	sv.serverConn.MarkBroken()
+	sv.serverConn.MarkBrokenAndDelay(upstream.ListenTime)
 	ctx := s.context()
 	s.spawn(func() { s.examineLoss(ctx, sv) })
 }

@@ -44,16 +44,19 @@ func (c *livenessCheck) healthy(ctx, genCtx context.Context) bool {
 
 // MarkBroken records that the server has closed the connection. Call it before reporting the failure to the
 // client. It does not block.
-func (lc *LeasedConn) MarkBroken() {
+func (lc *LeasedConn) MarkBroken() { lc.MarkBrokenAndDelay(0) }
+
+// MarkBrokenAndDelay is like MarkBroken, but the liveness check leaves the server alone for the given time.
+func (lc *LeasedConn) MarkBrokenAndDelay(delay time.Duration) {
 	p := lc.pool.parent
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	lc.pool.suspectIdle(lc.BackendConn)
+	lc.pool.suspectIdle(lc.BackendConn, delay)
 }
 
 // suspectIdle starts a check that the server is still alive, after the server has closed c. Idle connections
 // are not reused until the check succeeds. It does nothing if a check was started recently.
-func (bp *backendPool) suspectIdle(c *BackendConn) {
+func (bp *backendPool) suspectIdle(c *BackendConn, delay time.Duration) {
 	now := time.Now()
 	if c.gen != bp.gen || bp.parent.mu.shutdown || now.Sub(bp.suspectSince) < minLivenessInterval {
 		return
@@ -62,6 +65,10 @@ func (bp *backendPool) suspectIdle(c *BackendConn) {
 	bp.suspectSince, bp.check = now, check
 	// Start the goroutine while holding the lock, so that shutdown is sure to wait for it.
 	bp.parent.background.Go(func() {
+		select {
+		case <-time.After(delay):
+		case <-genCtx.Done():
+		}
 		check.alive = bp.parent.deps.GoesOn(genCtx, c.Backend, c.Started)
 		close(check.done)
 		bp.parent.locked(func() []*BackendConn { return bp.finishCheck(check) })

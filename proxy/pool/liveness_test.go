@@ -143,3 +143,19 @@ func TestPoolOfAClientThatEndsItsServersIsUsable(t *testing.T) {
 		checks <- true // there is one check per second
 	})
 }
+
+func TestDelayedLivenessCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const delay = 100 * time.Millisecond
+		pp, checks, lent, _ := suspectPool(t)
+		lost := time.Now()
+		lent.MarkBrokenAndDelay(delay)
+		lent.Close()
+		if pp.tryAcquire(pp.backend(0), testRequest("u")) != nil {
+			t.Error("the pool lends an idle connection before the check, want none")
+		}
+		if checks <- true; time.Since(lost) != delay {
+			t.Errorf("the check began after %v, want %v", time.Since(lost), delay)
+		}
+	})
+}

@@ -108,7 +108,7 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, unusable *BackendConn)
 	p.locked(func() []*BackendConn {
 		out := p.reconcile()
 		if unusable != nil {
-			unusable.userPool.pool.suspectIdle(unusable)
+			unusable.userPool.pool.suspectIdle(unusable, 0)
 			unusable.userPool.pool.forget(unusable)
 			out = append(out, unusable)
 		}

@@ -8,6 +8,12 @@ import (
 // crashWindow is how long before the loss of a connection a warning may have arrived, and still concern the same crash.
 const crashWindow = 5 * time.Second
 
+// ListenTime is how long pgproxy waits for a warning before it probes a server that has closed a connection without one.
+// A socket closes before the postmaster learns that its process has died. An immediate probe would therefore keep its own
+// process sending just when the postmaster signals it, and PostgreSQL then omits the warning. On a standby, that process
+// may be the only witness.
+const ListenTime = 100 * time.Millisecond
+
 // NoteCrashWarning records that a backend has ended a session's connection with SQLSTATE 57P02.
 func (c *Cluster) NoteCrashWarning(backend string) {
 	c.mu.Lock()
@@ -23,14 +29,17 @@ func (c *Cluster) ExamineLoss(ctx context.Context, backend string, started uint6
 	if opened.After(since) {
 		since = opened
 	}
-	// A socket closes before the postmaster learns that its process has died, so the first probe may be too early.
-	for range 2 {
-		running = c.StillRunning(ctx, backend, started)
-		if c.warnedSince(backend, since) {
-			return true, false
+	for range 2 { // On an overloaded host, even the first probe may be too early.
+		select {
+		case <-time.After(ListenTime):
+		case <-ctx.Done():
+		}
+		running = !c.warnedSince(backend, since) && c.StillRunning(ctx, backend, started)
+		if !running {
+			return c.warnedSince(backend, since), false
 		}
 	}
-	return false, running
+	return false, true
 }
 
 func (c *Cluster) warnedSince(backend string, t time.Time) bool {
