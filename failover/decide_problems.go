@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -75,23 +76,23 @@ func (p *pass) seenWorking(b *cluster.Backend) bool {
 }
 
 // detailChanged reports whether the description of a recorded problem has changed and should be updated in
-// the State. Only problems that an agent reports, and ProblemNoReaders, are updated. The descriptions of
-// other problems change constantly.
+// the State. Only problems that an agent reports, ProblemNotReady and ProblemNoReaders are updated. The
+// descriptions of other problems change constantly.
 func (p *pass) detailChanged(now, before cluster.Problem) bool {
 	l := p.agentReport(p.state.Backend(now.Backend))
 	fromAgent := l != nil && slices.Contains(l.Known(), now)
-	lasts := now.Kind == cluster.ProblemNoReaders || fromAgent
+	lasts := now.Kind == cluster.ProblemNoReaders || now.Kind == cluster.ProblemNotReady || fromAgent
 	return p.state.Format >= cluster.Release100 && lasts && now.Detail != before.Detail
 }
 
 // clearDelayFor returns how long a problem must be absent before it is ended. The delay is short for
 // ProblemWritesFail, which must not outlast the agent's next inspection. It is also short for problems that
-// an operator fixes with a command, because those do not recur by themselves, and for ProblemNoReaders, which the
-// members report only after it has lasted for some time.
+// an operator fixes with a command, because those do not recur by themselves, and for ProblemNoReaders and
+// ProblemNotReady, which the members report only after they have lasted for some time.
 func clearDelayFor(kind cluster.ProblemKind) time.Duration {
 	if slices.Contains([]cluster.ProblemKind{
 		cluster.ProblemWritesFail, cluster.ProblemGuaranteeVoid, cluster.ProblemDurability, cluster.ProblemCommandLine, cluster.ProblemArchiveHole,
-		cluster.ProblemNoReaders,
+		cluster.ProblemNoReaders, cluster.ProblemNotReady,
 	}, kind) {
 		return time.Second
 	}
@@ -152,10 +153,29 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 			add(cluster.ProblemSplitBrain, why)
 		}
 	}
+	if why := p.notReady(b); why != "" && p.state.Format >= cluster.Release140 {
+		add(cluster.ProblemNotReady, why)
+	}
 	if v.finding.verdict == verdictSlow {
 		all = append(all, cluster.Problem{Kind: cluster.ProblemSlow, Backend: b.Name, Cause: v.finding.cause})
 	}
 	return all
+}
+
+// notReady returns the detail of cluster.ProblemNotReady for b, or "". A defect's text may quote a changing error, so
+// the recorded detail stays while its advice applies.
+func (p *pass) notReady(b *cluster.Backend) string {
+	dangers := cluster.Reports(p.in.Reports).Dangers(&p.state, b.Name)
+	if len(dangers) == 0 {
+		return ""
+	}
+	if i := slices.IndexFunc(p.state.Problems, cluster.Problem{Kind: cluster.ProblemNotReady, Backend: b.Name}.Same); i >= 0 {
+		recorded := p.state.Problems[i].Detail
+		if slices.ContainsFunc(dangers, func(d cluster.Defect) bool { return strings.HasSuffix(recorded, cmp.Or(d.Advice, d.Text)) }) {
+			return recorded
+		}
+	}
+	return p.state.DescribeDanger(b.Name, dangers[0])
 }
 
 // noReaders returns a member's reason for sending all reads to the primary, if every reachable member other

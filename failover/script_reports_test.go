@@ -308,11 +308,14 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 		case "mismatches":
 			l.Unmet = make([]cluster.HostNeed, atoi(t, value))
 		case "defect": // the server could not become the primary, or with a value, could not follow that backend
-			d := cluster.Defect{Blocks: cluster.CanLead}
+			d := cluster.Defect{Blocks: cluster.CanLead, Text: "a defect"}
 			if value != "" {
-				d = cluster.Defect{Blocks: cluster.CanFollow, Peer: value}
+				d.Blocks, d.Peer = cluster.CanFollow, value
 			}
 			l.Readiness = &cluster.Readiness{Defects: []cluster.Defect{d}}
+		case "cause": // TEXT/ADVICE of the preceding defect
+			defect := &l.Readiness.Defects[0]
+			defect.Text, defect.Advice, _ = strings.Cut(value, "/")
 		case "login":
 			l.NewLogin = value
 		case "task":

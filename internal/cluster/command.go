@@ -296,7 +296,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Unlogged, c.Kind >= KindCrashed, c.Cause.Is(cause.AdmitsNoMember, cause.FetchingForDefect):
+	case c.Unlogged, c.Kind >= KindCrashed, c.Problem == ProblemNotReady, c.Cause.Is(cause.AdmitsNoMember, cause.FetchingForDefect):
 		return Release140
 	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil, c.Kind == KindBegin && c.Override,
 		c.Cause.Is(cause.Updated, cause.CrashRecovery), c.CatchUp != nil && c.CatchUp.needsRelease130():

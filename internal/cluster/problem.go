@@ -47,6 +47,7 @@ const (
 	ProblemLoginRefused    // a backend rejects the monitor role; Detail has the affected members and the error
 	ProblemNoAuthQuery     // a member cannot run the auth query and has no user file; Detail is the server's error
 	ProblemAgentLockedOut  // a backend is running, but its agent cannot query it; Detail is the reason
+	ProblemNotReady        // Detail is the result of DescribeDanger for a server's first dangerous defect
 	ProblemNotStreaming    // a standby receives no WAL; Detail is the name of the primary
 	ProblemNotReplaying    // a standby receives WAL but does not replay it; Detail is the reason
 	// ProblemReceiverLost means that WAL receivers outside the cluster have not followed a change of the
@@ -101,6 +102,7 @@ var problemForms = []struct{ name, text string }{
 	ProblemLoginRefused:       {"login_refused", "the server refuses the login of the monitor role from %s"},
 	ProblemNoAuthQuery:        {"no_auth_query", "no client can log in, because the auth query fails: %s; run pgproxy setup-sql as a superuser, or set auth.user_file"},
 	ProblemAgentLockedOut:     {"agent_locked_out", "the agent cannot query the server, and so cannot manage it: %s"},
+	ProblemNotReady:           {"not_ready", "the server is not ready to %s"},
 	ProblemNotStreaming:       {"not_streaming", "the standby does not stream from %s; check its server log"},
 	ProblemNotReplaying:       {"not_replaying", "the standby is not replaying WAL: %s"},
 	ProblemReceiverLost:       {"receiver_lost", "these outside receivers get no WAL from the new primary, and may need a new base backup: %s"},
@@ -293,6 +295,8 @@ func (k ProblemKind) resolvedText() string {
 		return "no setting weakens synchronous replication any more"
 	case ProblemCommandLine:
 		return "the server's command line no longer overrides its configuration files"
+	case ProblemNotReady:
+		return "the check of each minute no longer reports a defect that would make a failover or a restart fail"
 	case ProblemUnprepared:
 		// The problem also ends if the server that it names can no longer be checked.
 		return "the missing prerequisite for failover is no longer reported"

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -16,6 +17,20 @@ const (
 
 	AllAbilities = CanStart | CanLead | CanFollow
 )
+
+// String lists the abilities, to complete the phrase "not ready to".
+func (a Ability) String() string {
+	var texts []string
+	for i, text := range []string{"restart", "become the primary", "follow another server"} {
+		if a&(1<<i) != 0 {
+			texts = append(texts, text)
+		}
+	}
+	if len(texts) == 3 {
+		return texts[0] + ", " + texts[1] + " or " + texts[2]
+	}
+	return strings.Join(texts, " or ")
+}
 
 // Defect is something that a server lacks. Package readiness has the list.
 type Defect struct {
@@ -74,6 +89,16 @@ func (s *State) Endangers(backend string, d Defect) Ability {
 		}
 	}
 	return d.Blocks & needed
+}
+
+// DescribeDanger returns the detail of ProblemNotReady for a defect of the named backend.
+func (s *State) DescribeDanger(backend string, d Defect) string {
+	return s.Endangers(backend, d).String() + ": " + d.String()
+}
+
+// Dangers returns those confirmed defects of the named backend that endanger an ability.
+func (all Reports) Dangers(s *State, backend string) []Defect {
+	return slices.DeleteFunc(slices.Clone(all.Defects(s, backend)), func(d Defect) bool { return s.Endangers(backend, d) == 0 })
 }
 
 // Defects returns the confirmed defects of the named backend. It returns nil if its agent has reported no check.

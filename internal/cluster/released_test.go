@@ -29,6 +29,7 @@ var unreleased = []string{
 	"cause.Code = fetching_for_defect",
 	"cluster.EventKind = node_crashed",
 	"cluster.Kind = crashed",
+	"cluster.ProblemKind = not_ready",
 	"cluster.EventKind = restart_canceled",
 	"cluster.Change unlogged,omitempty bool",
 	"cluster.Command unlogged,omitempty bool",

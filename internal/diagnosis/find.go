@@ -110,6 +110,9 @@ func recorded(s *Snapshot) (all []Finding) {
 		if p.Kind == cluster.ProblemNotReplaced && s.State.Restore != nil { // The restore has given up that failover.
 			continue
 		}
+		if p.Kind == cluster.ProblemNotReady && !s.CutOff && len(s.Reports.Dangers(s.State, p.Backend)) > 0 { // notReady has every defect.
+			continue
+		}
 		k := kindOf(p.Kind.String())
 		redacted := cluster.Problem{Kind: p.Kind, Detail: k.publicDetail(p.Detail)}
 		if i := slices.IndexFunc(shown, p.Same); i >= 0 {

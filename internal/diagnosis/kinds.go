@@ -328,7 +328,6 @@ var Kinds = []Kind{
 	},
 	{
 		Name:    "not_ready",
-		Text:    "the server is not ready to %s",
 		Meaning: "The [check of each minute](failover.md#will-the-next-failover-work) has twice found a defect that would make the next failover, switchover, rejoin or restart fail.",
 		Remedy:  "Follow the advice in `pgproxy status`. The problem ends within about ten seconds.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend is not ready for a failover or a restart"},
