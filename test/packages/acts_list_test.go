@@ -126,7 +126,7 @@ var acts = []act{
 	{name: "data-group-readable", do: `set_mode 750 $DATA`},
 	{name: "notes-in-data", do: `create $DATA/README "Ask the DBA first."`},
 	{name: "private-file-in-data", do: `create $DATA/postgresql.auto.conf.bak; chmod 600 $DATA/postgresql.auto.conf.bak`, cause: "auto.conf.bak"},
-	{name: "log-rotated", do: `cp $LOG $LOG.1; : >$LOG`},
+	{name: "log-rotated", do: `cp $LOG /var/tmp/rotated.log; : >$LOG`}, // log-disk-full may leave no room beside the log
 	{name: "temporary-files-cleaned", do: `find /tmp /var/tmp -xdev -type f -delete`},
 
 	// Sockets and shared memory.
