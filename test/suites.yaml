@@ -325,8 +325,8 @@ suites:
   - name: packages
     about: init, join, leave, restore, hooks and repositories on booted hosts, following the manual
     stage: release
-    takes: 17m
-    needs: build packages-deps hooks-deps tools-deps
+    takes: 22m
+    needs: build major-deps hooks-deps tools-deps
     folders: $setup $packaging internal/hook scripts/sign-release.sh
     steps:
       - {test: test/packages, skip: ^TestMonth|^TestFrom|^TestMajor|^TestLives|^TestActs$}
