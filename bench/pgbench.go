@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -33,6 +34,7 @@ func (b *testbed) pgbench(ctx context.Context, s *system, args, params string) *
 	cmd.Env = append(cmd.Env, "OPENSSL_CONF="+filepath.Join(s.Dir, "openssl.cnf"))
 	cmd.Dir = s.Dir
 	cmd.SysProcAttr.Setpgid = true // Keep Ctrl-C from reaching pgbench.
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	return cmd
 }
 

@@ -211,7 +211,7 @@ func (b *testbed) start(ctx context.Context, s *system) error {
 	// autogroup feature" in sched(7)), and the clients are in another session. This also keeps Ctrl-C from
 	// reaching the proxy.
 	cmd.SysProcAttr = b.Primary().Command(ctx, "postgres").SysProcAttr
-	cmd.SysProcAttr.Setsid = true
+	cmd.SysProcAttr.Setsid, cmd.SysProcAttr.Pdeathsig = true, syscall.SIGKILL
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.Dir, log, log
 	if s.cpus > 0 {
 		cmd.Env = append(cmd.Environ(), fmt.Sprint("GOMAXPROCS=", s.cpus))

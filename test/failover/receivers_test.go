@@ -29,7 +29,7 @@ type outside struct {
 // command returns a command that runs a PostgreSQL program and appends its output to the host's log file.
 func (o *outside) command(program string, args ...string) *exec.Cmd {
 	cmd := o.bin.Command(o.t.Context(), program, args...)
-	cmd.Env, cmd.SysProcAttr.Pdeathsig = append(cmd.Env, o.env), 0
+	cmd.Env = append(cmd.Env, o.env)
 	out, err := os.OpenFile(filepath.Join(o.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		o.t.Fatal(err)

@@ -134,12 +134,13 @@ func serverCredential() (*syscall.Credential, error) {
 }
 
 // Command returns a command that runs a program of the installation as the PostgreSQL user. It sets the C
-// locale and UTC, so that messages are the same on every machine.
+// locale and UTC, so that messages are the same on every machine. It sets no Pdeathsig, because the thread that
+// starts the command may end at any time.
 func (b Binaries) Command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, filepath.Join(b.Dir, program), args...)
 	cmd.Env = []string{"PATH=" + b.Dir + ":/usr/bin:/bin", "LC_ALL=C", "TZ=UTC"}
 	cmd.Dir = "/"
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Credential: b.cred}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: b.cred}
 	return cmd
 }
 

@@ -218,7 +218,7 @@ func (s *Server) launch() error {
 	cmd := s.bin.Command(context.Background(), "postgres", "-D", s.DataDir)
 	cmd.Stdout, cmd.Stderr = log, log
 	// Use a separate process group, so that Ctrl-C reaches only this process, which then stops the server.
-	cmd.SysProcAttr.Setpgid = true
+	cmd.SysProcAttr.Setpgid, cmd.SysProcAttr.Pdeathsig = true, syscall.SIGKILL
 	p := &process{ended: make(chan struct{})}
 	started := make(chan error)
 	go func() {

@@ -80,7 +80,6 @@ func (h *Host) ReceiveWAL(ctx context.Context, primary *Host, name string) (stop
 		return nil, err
 	}
 	cmd := h.c.bin.Command(ctx, "pg_receivewal", "--synchronous", "-D", dir, "-d", primary.Conninfo(pgserver.ReplUser)+" application_name="+name)
-	cmd.SysProcAttr.Pdeathsig = 0
 	if err := h.Net.Start(cmd); err != nil {
 		return nil, err
 	}
@@ -94,7 +93,6 @@ func (h *Host) ReceiveWAL(ctx context.Context, primary *Host, name string) (stop
 // Run runs a PostgreSQL program on an outsider, until it exits or ctx ends.
 func (h *Host) Run(ctx context.Context, program string, args ...string) error {
 	cmd := h.c.bin.Command(ctx, program, args...)
-	cmd.SysProcAttr.Pdeathsig = 0
 	return h.runIn(cmd)
 }
 

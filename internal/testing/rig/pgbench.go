@@ -9,6 +9,5 @@ import (
 func (h *Host) LoadPgbench(ctx context.Context, scale int) error {
 	cmd := h.c.bin.Command(ctx, "pgbench", "--initialize", "--quiet", "--scale", strconv.Itoa(scale), "-h", h.IP, "-p", strconv.Itoa(ServerPort))
 	cmd.Env = append(cmd.Env, h.c.Environment()...)
-	cmd.SysProcAttr.Pdeathsig = 0
 	return h.runIn(cmd)
 }

@@ -155,7 +155,6 @@ func (h *Host) baseBackup(ctx context.Context, source *Host, args ...string) err
 		"-D", h.DataDir, "--checkpoint=fast", "-h", source.IP, "-p", strconv.Itoa(ServerPort), "-U", pgserver.ReplUser,
 	}, args...)...)
 	cmd.Env = append(cmd.Env, "PGPASSWORD="+h.c.passwords[pgserver.ReplUser])
-	cmd.SysProcAttr.Pdeathsig = 0
 	if err := h.runIn(cmd); err != nil {
 		return fmt.Errorf("copy server of %s to %s: %w", source.Name, h.Name, err)
 	}
@@ -169,7 +168,6 @@ func (h *Host) ServerLog() string { return filepath.Join(h.dir, "postgresql.log"
 func (h *Host) StartServer(ctx context.Context) error {
 	cmd := h.c.bin.Command(ctx, "pg_ctl", "start", "-w", "-D", h.serverConfDir(), "-l", h.ServerLog())
 	cmd.Env = slices.Concat(cmd.Env, h.c.o.Env, h.ServerEnv)
-	cmd.SysProcAttr.Pdeathsig = 0
 	if err := h.runIn(cmd); err != nil {
 		return fmt.Errorf("start server of %s: %w\n%s", h.Name, err, tail(h.ServerLog(), 20))
 	}
@@ -179,7 +177,6 @@ func (h *Host) StartServer(ctx context.Context) error {
 // StopServer stops the server with pg_ctl, in the given shutdown mode.
 func (h *Host) StopServer(ctx context.Context, mode string) error {
 	cmd := h.c.bin.Command(ctx, "pg_ctl", "stop", "-w", "-m", mode, "-D", h.serverConfDir())
-	cmd.SysProcAttr.Pdeathsig = 0
 	if err := h.runIn(cmd); err != nil {
 		return fmt.Errorf("stop server of %s: %w", h.Name, err)
 	}

@@ -72,7 +72,7 @@ func (p *Proxy) Command(ctx context.Context, args ...string) (string, error) {
 	}
 	var out strings.Builder
 	cmd := p.lab.bin.Command(ctx, "", args...)
-	cmd.Path, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr.Pdeathsig = p.lab.path("pgproxy.bin"), &out, &out, 0
+	cmd.Path, cmd.Stdout, cmd.Stderr = p.lab.path("pgproxy.bin"), &out, &out
 	err := p.Net.Start(cmd)
 	if err == nil {
 		err = cmd.Wait()
