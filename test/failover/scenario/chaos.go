@@ -226,7 +226,7 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 			injections = append(injections, injection{mayReplace: h.Name})
 		}
 	}
-	errs := []error{missed, c.keepsRows(ctx, r, writers), oneServerEach(allRows(c.writers)), r.replacedWithReason(ctx, before, injections)}
+	errs := []error{missed, c.keepsRows(ctx, r, writers), oneServerEach(allRows(c.writers)), r.checkEvents(ctx, before, injections)}
 	errs = append(errs, r.violations, r.checkDamage(damage, injections))
 	var history []op
 	for _, client := range clients {
@@ -480,14 +480,26 @@ func oneServerEach(rows []ledger.Row) error {
 	return nil
 }
 
-// replacedWithReason checks rule 3: an injected fault justifies every failover since the last event in
-// before.
-func (r *Run) replacedWithReason(ctx context.Context, before []event, injections []injection) error {
+// checkEvents checks rules 3 and 23 for the events since the last one in before.
+func (r *Run) checkEvents(ctx context.Context, before []event, injections []injection) error {
 	events, err := r.events(ctx)
 	if err != nil {
 		return err
 	}
-	return failoversJustified(events, before[len(before)-1].Epoch, injections)
+	since := before[len(before)-1].Epoch
+	if err = failoversJustified(events, since, injections); r.operator == nil { // Drawn installations also get harmful settings.
+		err = errors.Join(err, alarmsJustified(events, since, injections))
+	}
+	return err
+}
+
+// alarmsJustified returns an error if a server was reported as not ready after the epoch since, although no disk had a fault.
+func alarmsJustified(events []event, since uint64, injections []injection) error {
+	i := slices.IndexFunc(events, func(e event) bool { return e.Epoch > since && e.Kind == "trouble" && e.Problem == "not_ready" })
+	if i < 0 || slices.ContainsFunc(injections, func(s injection) bool { return strings.HasPrefix(s.part, "disk of ") }) {
+		return nil
+	}
+	return fmt.Errorf("rule 23: a false alarm for %s: %s", events[i].Backend, events[i].Text)
 }
 
 // event is an entry in the JSON output of the command "events".
@@ -495,6 +507,7 @@ type event struct {
 	At            time.Time // taken from the leader's clock, which a fault may have changed
 	Epoch         uint64
 	Backend, Text string
+	Kind, Problem string
 }
 
 // events returns the recent events, as reported by the member that holds the virtual IP.

@@ -38,7 +38,7 @@ func TestOneServerAcknowledges(t *testing.T) {
 
 func TestReplacedWithReason(t *testing.T) {
 	tomorrow := time.Now().Add(24 * time.Hour) // a leader's clock may be wrong
-	replaced := []event{{tomorrow, 7, "h2", "failover begins: before"}, {time.Time{}, 8, "h1", "failover begins: hung"}}
+	replaced := []event{{At: tomorrow, Epoch: 7, Backend: "h2", Text: "failover begins: before"}, {Epoch: 8, Backend: "h1", Text: "failover begins: hung"}}
 	for what, c := range map[string]struct {
 		fault string
 		lasts time.Duration
@@ -61,6 +61,13 @@ func TestReplacedWithReason(t *testing.T) {
 		injections[0].mayReplace = strings.ReplaceAll(injections[0].mayReplace, "h1", "h3")
 		brokenRule(t, what+", but another one", failoversJustified(replaced, 7, injections), "rule 3")
 	}
+}
+
+func TestAlarmsJustified(t *testing.T) {
+	alarm := []event{{Epoch: 8, Backend: "h2", Kind: "trouble", Problem: "not_ready"}}
+	brokenRule(t, "a killed server", alarmsJustified(alarm, 7, []injection{{part: "server of h2"}}), "rule 23")
+	brokenRule(t, "a full disk", alarmsJustified(alarm, 7, []injection{{part: "disk of h2"}}), "")
+	brokenRule(t, "an earlier round", alarmsJustified(alarm, 8, nil), "")
 }
 
 func TestUsageExceeds(t *testing.T) {
