@@ -93,6 +93,8 @@ func (l *life) followStatus(f finding, primary string) (err error) {
 	switch statements := repair.FindStringSubmatch(f.Reason); {
 	case strings.Contains(f.Reason, "take a new base backup"):
 		l.sh(primary, "take_backup")
+	case f.Kind == "server_in_unit":
+		l.sh(primary, advice.FindString(f.Reason)+" --yes")
 	case statements != nil:
 		l.hosts[primary].runWithInput(statements[2]+";\n"+statements[3], "pgproxy server psql -v ON_ERROR_STOP=1 -d "+statements[1])
 	default:

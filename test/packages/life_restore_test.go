@@ -57,6 +57,7 @@ func (l *life) foundAgain(p *procedure) {
 		}
 	}
 	l.sh("h1", p.step(8))
+	l.want.effects = append(l.want.effects, "server_in_unit")
 }
 
 func cutLastLine(block string) (first, last string) {
