@@ -439,7 +439,7 @@ func (run *restartRun) checkServers(ctx context.Context, state *cluster.State) (
 		asked.Go(func() { s.RestartCheck, failures[i] = run.checkServer(ctx, b) })
 	}
 	asked.Wait()
-	return servers, errors.Join(failures...)
+	return servers, cmp.Or(failures...) // The servers usually share their cause, and the refusal has only one line.
 }
 
 func (run *restartRun) checkServer(ctx context.Context, b *cluster.Backend) (cluster.RestartCheck, error) {
@@ -448,11 +448,12 @@ func (run *restartRun) checkServer(ctx context.Context, b *cluster.Backend) (clu
 	if err == nil {
 		return check, nil
 	}
+	why := strings.TrimPrefix(err.Error(), b.Name+": ")
 	switch check, fatal := askAgent(ctx, d, b.Agent, describeRestartVerb, d.DescribeRestart, reportTimeout); {
 	case fatal != nil:
-		return check, conflict("cannot restart %s: %v", b.Name, err)
+		return check, conflict("cannot restart %s: %s", b.Name, why)
 	case !run.options.AcceptDefects:
-		return check, conflict("cannot restart %s: %v; --accept-defects proceeds anyway", b.Name, err)
+		return check, conflict("cannot restart %s: %s; --accept-defects proceeds anyway", b.Name, why)
 	default:
 		return check, nil
 	}

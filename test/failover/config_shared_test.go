@@ -205,7 +205,8 @@ func TestSharedFatalValues(tt *testing.T) {
 		})
 	}
 	t.run(h1, "config set postgresql.huge_pages=on postgresql.shared_buffers=64GB", true)
-	t.run(h1, "restart --pending", false, "step 2 of 3 failed", "does not start with the shared value of huge_pages")
+	t.run(h1, "restart --pending", false, "pgproxy-pcp: cannot restart h1: shared_buffers would be", "--accept-defects proceeds anyway; nothing was changed")
+	t.run(h1, "restart --pending --accept-defects", false, "step 2 of 3 failed", "does not start with the shared value of huge_pages")
 }
 
 // TestSharedRulesFailClosed checks that the client rules survive a reset of the cluster state, and that a member that
