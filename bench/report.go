@@ -104,7 +104,8 @@ func newReport(ctx context.Context, b *testbed) *report {
 		// pgpool prints its version to stderr.
 		out, err := exec.CommandContext(ctx, "sh", "-c", command).CombinedOutput()
 		if err == nil { // A program may be missing if no selected case needs it.
-			p.Programs = append(p.Programs, firstLine(string(out)))
+			// The benchmark's own build of pgproxy has no commit.
+			p.Programs = append(p.Programs, strings.Replace(firstLine(string(out)), ", commit unknown", "", 1))
 		}
 	}
 	return p

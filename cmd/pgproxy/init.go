@@ -36,9 +36,8 @@ The command shows its plan and asks before it changes anything. After an interru
 again. It refuses a standby, a virtual IP that is in use, a host that was set up in another way,
 and a host on which the service of another cluster manager is enabled or active.
 
-Later hosts can join from this host's subnet. If they will be in other subnets, name those with
---allow. For further keys of pgproxy.yaml, such as the port, more networks or fence devices, write
-them to a file and pass it with --config. The hosts that join inherit them.
+Later hosts can join from this host's subnet and from those in --allow. They inherit the keys in
+--config.
 
 If "pgproxy status" notes that an earlier release has set up the cluster, run the command with
 --update on each host that has a server.`,

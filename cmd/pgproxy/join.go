@@ -24,15 +24,13 @@ servers' HBA rules, the disk space, the locales and the preloaded libraries. It 
 plan and asks for confirmation. It fetches the configuration and the secrets over TLS, takes over
 the primary's settings and HBA rules, starts the service, and copies the primary. It finds this
 host's address on each of the cluster's networks, and says which losses the cluster survives.
-The plan also says if this host has another version of a collation that a database uses.
 
 If the local server already streams from the primary, the command adopts it without a copy. Such
 a standby keeps its own settings and HBA rules.
 
 It never deletes a data directory. It stops and renames the unused cluster that PostgreSQL's
 package has created, and refuses a cluster that may contain user data. A witness needs no
-PostgreSQL. A host with your own build needs only its programs and its user; see --data-directory,
---bin-directory and --os-user.
+PostgreSQL. A host with your own build needs only its programs and its user.
 
 To replace a host that is lost, join with its name. After an interruption, run the same command
 again. A host outside the subnet of a virtual IP never holds that address.`,

@@ -46,8 +46,7 @@ Create the trigger in every other database that clients use:
 
     pgproxy setup-sql --trigger-only | psql -h PRIMARY -U postgres -d DATABASE
 
-The pgproxy log and "pgproxy check" list the databases in which the trigger is missing. In a
-database with the trigger, PostgreSQL rejects PREPARE TRANSACTION for a transaction that has
+In a database with the trigger, PostgreSQL rejects PREPARE TRANSACTION for a transaction that has
 changed the schema.
 
 On a cloud database without a superuser, run the SQL as a role with CREATEROLE. It skips the steps

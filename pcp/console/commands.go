@@ -271,20 +271,19 @@ all WAL, and makes the old primary a standby. No acknowledged commit is lost, un
 is asynchronous and the primary cannot write. If NODE does not receive all WAL in time, the old
 primary is restarted and the command fails.
 
-The command first lists the settings, HBA rules and extensions in which NODE differs from the
-primary, and the collation versions, locales and files that the databases need and its host lacks.
-Such a difference does not prevent the switchover. Neither do the unlogged tables that have rows,
-which the switchover empties. The command changes nothing if a standby that streams or the old
-primary could not follow NODE or start again, unless you use --accept-defects.
+The command first lists the settings, HBA rules, extensions and collations in which NODE differs
+from the primary, and the unlogged tables that the switchover empties. These do not prevent it. The
+command changes nothing if a standby that streams or the old primary could not follow NODE or start
+again, unless you use --accept-defects.
 
 It also lists the logical replication slots of which NODE has no ready copy, and waits up to a
 minute for the copies of protected slots. If one is still missing and failover.logical_slots is
 set, it changes nothing. With --lose-slots it neither waits nor refuses.
 
 While clients are still served, NODE catches up and the primary repeats its checkpoint. The command
-then states the expected pause. It changes nothing if that exceeds both hold.timeout and 30s,
-unless you use --accept-pause. A primary that is in crash recovery is stopped at once instead. That
-needs --accept-loss unless a standby is known to have every acknowledged commit.
+then states the expected pause, and refuses a long one. A primary that is in crash recovery is
+stopped at once instead. That needs --accept-loss unless a standby is known to have every
+acknowledged commit.
 
 Running transactions have hold.drain (default 1s) to finish and are then aborted. The command
 lists those that have already run for a second or more. With --wait it waits for them first, and
@@ -294,8 +293,7 @@ NODE that block WAL replay are listed and terminated.
 With failover.synchronous or a DRBD disk, a lost primary may be the only server that has the
 latest commits. pgproxy then waits for it instead of failing over. Use --accept-loss to promote
 NODE anyway and discard those commits. This is also the only way for a streaming standby to
-replace a server on a DRBD disk. If the primary's host is destroyed after a major upgrade, before
-a standby is rebuilt, add --host-is-off to return to the old version without the commits since.
+replace a server on a DRBD disk.
 
 The command prints each step. It returns when the other servers stream from NODE, or at most a
 minute after the promotion. Ctrl-C stops the waiting, but not a switchover that has started. The

@@ -20,18 +20,11 @@ func (c *console) restartCommand() *cobra.Command {
 checks the configuration files of all servers, shows its plan and asks for confirmation. It does not
 restart pgproxy itself.
 
-The standbys are restarted one at a time. A switchover to the standby with the highest
-failover_priority then restarts the primary. The primary is restarted in place instead if no
-standby may be promoted, if none has ready copies of the logical slots and the values that wait for
-a restart on the primary, or if a setting such as max_connections is lowered. Clients experience
-that like a switchover. The plan lists what a switchover would change for clients. Detached servers
-and servers without an agent are left out.
-
-A switchover empties the unlogged tables, and the plan names those that have rows. With
---keep-primary, or if NODE is the primary, that server restarts in place and keeps them.
-
-The plan states the expected pause of writes, for which the primary runs checkpoints. The command
-changes nothing if that exceeds both hold.timeout and 30s, unless you use --accept-pause.
+The standbys are restarted one at a time. A switchover to the best standby then restarts the
+primary. That empties the unlogged tables, and the plan names those that have rows. The primary
+restarts in place instead, and keeps them, with --keep-primary, if it is NODE, if no standby
+qualifies, or if a setting such as max_connections is lowered. Detached servers and servers without
+an agent are left out. The plan states the expected pause of writes.
 
 The command stops at the first failure. After Ctrl-C or a lost connection, the cluster completes
 the current step. Run the command again within a day to continue with the remaining servers,
