@@ -2,6 +2,7 @@ package local
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -33,6 +34,11 @@ func TestSlowStartIsNoExit(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := idleServer(Config{Paths: paths, StateDir: t.TempDir(), Timeout: time.Second, BeforeStart: func(context.Context) {}})
+	// If the test runs as root, pg_ctl runs as another user.
+	owner := s.Owner()
+	if err := errors.Join(os.Chmod(filepath.Dir(paths.Data), 0o755), os.Chown(paths.Data, int(owner.Uid), int(owner.Gid))); err != nil {
+		t.Fatal(err)
+	}
 	if err := s.Start(t.Context()); err != nil {
 		t.Fatalf("Start() = %v, want nil", err)
 	}
