@@ -274,7 +274,7 @@ func headline(s clusterStatus, v view) string {
 	if p := w.Paused; p != nil {
 		lines = append(lines, fmt.Sprintf("Paused since %s, %s", shortTime(p.Since, v.now), p.Reason))
 	}
-	if c := s.Change; c != nil && c.From != "" && !s.primaryDown() {
+	if c := s.Change; c != nil && c.From != "" && !s.primaryDown() && !keptPrimary(*c) {
 		lines = append(lines, "Last change of primary: "+changeReason(withoutErrors(*c)))
 	}
 	if !addressesFit {
@@ -287,6 +287,9 @@ func headline(s clusterStatus, v view) string {
 	}
 	return strings.Join(lines, "\n")
 }
+
+// keptPrimary reports whether the change is a restart in place, or a switchover that was given up.
+func keptPrimary(c pcp.Change) bool { return c.Kind == "switchover" && c.From == c.To }
 
 // firstLine returns the first line of status. Scripts read the primary and the capitalized markers, so the line
 // always has them. To fit firstLineWidth it omits, in this order, the virtual IPs, the running operation, the

@@ -49,6 +49,16 @@ func TestOutageShowsWhyPrimaryIsNotReplaced(t *testing.T) {
 	}
 }
 
+// TestHeadlineAfterRestartInPlace checks that a restart, such as that of pgproxy init, is not reported as a change of primary.
+func TestHeadlineAfterRestartInPlace(t *testing.T) {
+	for from, want := range map[string]string{"h1": "", "h2": "Last change of primary: switchover by root"} {
+		s := clusterStatus{Primary: "h1", Change: &pcp.Change{From: from, To: "h1", Kind: "switchover", By: "root"}, Watchdog: pcp.Watchdog{Failover: true}}
+		if _, got, _ := strings.Cut(headline(s, view{}), "\n"); got != want {
+			t.Errorf("after a switchover from %s to h1, the details are %q, want %q", from, got, want)
+		}
+	}
+}
+
 // TestHeadlineOmitsErrors checks that the summary has the type and evidence of the last failover, but no
 // driver errors.
 func TestHeadlineOmitsErrors(t *testing.T) {
