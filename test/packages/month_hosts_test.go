@@ -34,10 +34,18 @@ func (s *site) awaitGone(name string) {
 	s.hosts["h1"].wait(name+" is gone", "", `out=$(pgproxy nodes && pgproxy watchdog) && echo "$out" && ! echo "$out" | grep -q '^`+name+` '`)
 }
 
-func (s *site) addAndRemoveHost() {
+func (s *site) addAndRemoveHost() { s.removeH4(s.addH4()) }
+
+func (s *site) addH4() *machine {
+	s.t.Helper()
 	h4 := s.bootAgain(s.t, "h4")
 	s.joinByManual(readProcedure(s.t, "administration.md", "Add a host"), 1, h4)
 	s.hosts["h1"].awaitOutput("pgproxy nodes", `^h4 .* streaming`)
+	return h4
+}
+
+func (s *site) removeH4(h4 *machine) {
+	s.t.Helper()
 	h4.follow("", documented(s.t, "administration.md", "Remove a host", "sudo pgproxy leave")+" --yes")
 	s.awaitGone("h4")
 }
@@ -89,20 +97,50 @@ func (s *site) replaceHost() {
 	s.replace("h3")
 }
 
+// loseTwoHosts leaves one host of three, so the steps for other remaining hosts do not apply.
 func (s *site) loseTwoHosts() {
+	takeover, h1 := readSomeSteps(s.t, "two-hosts.md", "Taking over"), s.hosts["h1"]
+	s.loseH2AndH3()
+	h1.awaitOutput(strings.TrimSpace(takeover.step(2)), "run pgproxy takeover here")
+	s.takeOverOnH1(takeover)
+	s.replaceH2AndH3()
+}
+
+// loseHalfOfFour leaves two hosts without a majority, so every step of the takeover applies.
+func (s *site) loseHalfOfFour() {
+	takeover, h1, h4 := readProcedure(s.t, "two-hosts.md", "Taking over"), s.hosts["h1"], s.addH4()
+	s.loseH2AndH3()
+	h4.awaitOutput(strings.TrimSpace(takeover.step(2)), "run pgproxy takeover on h1")
+	h1.awaitOutput("pgproxy status", "HAS NO MAJORITY")
+	h4.follow("", takeover.step(3))
+	s.takeOverOnH1(takeover)
+	h4.follow("", takeover.step(5))
+	h1.awaitOutput("pgproxy watchdog", `^h4 .* follower`)
+	h1.awaitOutput("pgproxy nodes", `^h4 .* streaming`)
+	s.replaceH2AndH3()
+	s.removeH4(h4)
+}
+
+func (s *site) loseH2AndH3() {
+	s.t.Helper()
 	s.makePrimary("h1")
-	h1 := s.hosts["h1"]
 	for _, name := range []string{"h2", "h3"} {
 		s.powerOff(name, s.hosts[name])
 	}
-	h1.awaitOutput("pgproxy status", "HAS NO MAJORITY")
-	h1.follow("", readProcedure(s.t, "two-hosts.md", "Taking over").step(4, "takeover", "takeover --accept-loss --yes"))
-	s.writer.AwaitWrite(time.Now())
+}
 
+func (s *site) takeOverOnH1(takeover *procedure) {
+	s.t.Helper()
+	s.hosts["h1"].follow("", takeover.step(4, "takeover", "takeover --accept-loss --yes"))
+	s.writer.AwaitWrite(time.Now())
+}
+
+func (s *site) replaceH2AndH3() {
+	s.t.Helper()
 	back := readProcedure(s.t, "administration.md", "Return to three hosts")
 	s.replace("h2", "--failover-priority 0") // excludeAndNotify has set that, and the manual says to pass it again
 	s.replace("h3")
-	h1.wait("no problem remains", "", back.step(3))
+	s.hosts["h1"].wait("no problem remains", "", back.step(3))
 }
 
 // bootAgain boots a clean machine with the name and address that an earlier machine may have had. The machine runs

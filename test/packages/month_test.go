@@ -34,6 +34,7 @@ var tasks = []task{
 	{name: "add by hand and remove dead", do: (*site).addByHandAndRemoveDead},
 	{name: "replace", do: (*site).replaceHost, disconnects: true},
 	{name: "two hosts lost", do: (*site).loseTwoHosts, disconnects: true},
+	{name: "two of four hosts lost", do: (*site).loseHalfOfFour, disconnects: true},
 	{name: "certificate", do: (*site).replaceCertificate},
 	{name: "new virtual IP", do: (*site).newVirtualIP, disconnects: true},
 	{name: "new address", do: (*site).newAddress, disconnects: true},
