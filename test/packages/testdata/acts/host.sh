@@ -90,7 +90,8 @@ new_certificate() {
 # fill leaves only the given number of kilobytes on the file system of a directory, and use_inodes that of inodes.
 fill() {
 	undo "mount -o remount,size=$(df -k --output=size "$1" | tail -n 1 | tr -d ' ')k $1"
-	mount -o "remount,size=$(($(df -k --output=used "$1" | tail -n 1) + $2))k" "$1"
+	size=$(($(df -k --output=used "$1" | tail -n 1) + $2))
+	mount -o "remount,size=$((size > 0 ? size : 1))k" "$1" # For tmpfs, a size of 0 means no limit.
 }
 use_inodes() {
 	undo "mount -o remount,nr_inodes=100k $1"
