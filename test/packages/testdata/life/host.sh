@@ -218,7 +218,8 @@ tls_settings() {
 
 # prepare_standby prepares a new host for pgproxy join, which copies only those certificates that are in the data directory.
 prepare_standby() {
-	if has debian && [ ! -d "$CONF" ]; then pg_createcluster "$V" main --start -- --no-sync; fi
+	# The network namespace may still have sockets of a lost machine, and Debian 11 would then choose the next port.
+	if has debian && [ ! -d "$CONF" ]; then pg_createcluster "$V" main --port 5432 --start -- --no-sync; fi
 	if has tls-apart || { has tls-with-settings && has debian; }; then install_certificates; fi
 }
 
