@@ -43,7 +43,7 @@ func (l *life) plannedChange(name, line string, spared ...string) (output string
 	return output
 }
 
-// slowDown begins the drawn slow work, if any. The delays are in the data directory, so they spare a rehearsal.
+// slowDown begins the drawn slow work, if any. The delays are in the data directory, so they spare a new version.
 func (l *life) slowDown() (end func()) {
 	const file = "$DATA/" + slowdisk.DefaultFile
 	delay := func(write, replay time.Duration) {
@@ -68,6 +68,6 @@ func (l *life) slowDown() (end func()) {
 	return func() {
 		stop()
 		client.Wait()
-		l.everywhere("rm -f " + file + " " + l.nextLayout().data + "/" + slowdisk.DefaultFile) // An upgrade copies the file.
+		l.everywhere("rm -f " + file)
 	}
 }

@@ -14,7 +14,8 @@ import (
 var source string
 
 // DefaultFile is the file in its data directory from which a server reads its delays, unless Environment names another.
-const DefaultFile = "slow_disk"
+// A rebuild and an upgrade copy the files at the top of the data directory, but not those in pg_stat_tmp.
+const DefaultFile = "pg_stat_tmp/slow_disk"
 
 // Pages is the number of pages that a slow checkpoint writes, or a slow replay reads. It is below a quarter of
 // shared_buffers, so that a scan leaves the pages for the checkpoint.

@@ -20,7 +20,7 @@ static bool *const in_recovery = &InRecovery;
 static long microseconds(enum access kind) {
 	long delays[2] = {0, 0};
 	const char *path = getenv("SLOW_DISK_FILE");
-	FILE *file = fopen(path ? path : "slow_disk", "re"); // A server runs in its data directory.
+	FILE *file = fopen(path ? path : "pg_stat_tmp/slow_disk", "re"); // A server runs in its data directory.
 	if (!file)
 		return 0;
 	int found = fscanf(file, "%ld %ld", &delays[TABLE_WRITE], &delays[WAL_READ]);
