@@ -41,6 +41,7 @@ func TestMajorFrom13(t *testing.T) {
 		})
 		h1, h2 := s.hosts["h1"], s.hosts["h2"]
 		h1.moveToOwnUnit()
+		s.awaitHealthy() // The standbys reconnect only after wal_retrieve_retry_interval.
 		h1.sql("app", "SELECT pg_create_logical_replication_slot('feed', 'pgoutput'); CREATE TABLE big AS SELECT generate_series(1, 10000) n")
 		h1.sql("postgres", "ALTER SYSTEM SET work_mem = '5MB'")
 		h2.sql("postgres", "ALTER SYSTEM SET work_mem = '6MB'")
