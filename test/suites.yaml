@@ -585,7 +585,16 @@ suites:
     needs: build deps-test deps-failover packages-deps
     folders: $disk systemd/pgproxy-disk.service test/storage/pair/...
     steps:
-      - {test: test/storage, run: ^TestReal}
+      - {test: test/storage, run: ^TestReal, skip: ^TestRealPage}
+
+  - name: drbd-manual
+    about: the procedures of docs/drbd.md, on virtual machines with systemd and Pacemaker
+    stage: change
+    takes: 22m
+    needs: build deps-test deps-failover packages-deps
+    folders: $disk systemd/pgproxy-disk.service test/storage/pair/...
+    steps:
+      - {test: test/storage, run: ^TestRealPage}
 
   - name: chaos
     about: random faults with asynchronous replication, a day of work with an archive, a crowd, and silences
