@@ -1,6 +1,8 @@
 package failover
 
 import (
+	"context"
+	"errors"
 	"strings"
 	"testing"
 
@@ -87,11 +89,19 @@ func TestRestartChecksFirst(tt *testing.T) {
 		return value
 	}
 	role := sql("SELECT min(usename)::text FROM pg_stat_replication")
-	sql("ALTER ROLE " + role + " VALID UNTIL '2001-01-01'; SELECT ''")
+	validUntil := func(limit string) {
+		t.Helper()
+		sql("ALTER ROLE " + role + " VALID UNTIL '" + limit + "'; SELECT ''")
+		await.Until(tt, "h2 has replayed the change of the role", func(ctx context.Context) error {
+			same, err := t.in.Host("h2").Query(ctx, "SELECT (rolvaliduntil = '"+limit+"')::text FROM pg_roles WHERE rolname = '"+role+"'")
+			return errors.Join(err, await.Equal(same, "true"))
+		})
+	}
+	validUntil("2001-01-01")
 	t.command("h2", "promote h2", false, "could not follow h2", "--accept-defects")
 	t.command("h2", "restart", false, "could not follow h1", "--accept-defects")
 	t.command("h2", "promote h2 --accept-defects --dry-run", true, "h2 would become the primary")
-	sql("ALTER ROLE " + role + " VALID UNTIL 'infinity'; SELECT ''")
+	validUntil("infinity")
 	t.command("h2", "promote h2", true, "h2 is the primary")
 
 	t.command("h1", "config set postgresql.work_mem=x --dry-run", false, "work_mem")
