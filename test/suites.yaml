@@ -77,6 +77,7 @@ suites:
       - shell: make lint
       - test: internal/archtest test/suites
       - test: tools/apicheck
+      - {test: test/failover/scenario test/failover/internal/partial, run: ^TestAllowedWaits$|^TestManualListsEachException$}
 
   - name: short
     about: the short tests of the product's packages, wire scripts, the commands and the manual

@@ -1,4 +1,4 @@
-// Package document writes measurements and generated references into the pages of the manual.
+// Package document reads sections of the manual for tests, and writes measurements and generated references into its pages.
 package document
 
 import (

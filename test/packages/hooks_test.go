@@ -9,13 +9,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// recipe installs the script under a heading of the manual, and returns its entry of on_event. The pairs of old and
+// recipe installs the script in a section of the manual, and returns its entry of on_event. The pairs of old and
 // new strings adapt the script to the test.
-func (m *machine) recipe(heading string, oldNew ...string) (entry string) {
+func (m *machine) recipe(text string, oldNew ...string) (entry string) {
 	m.t.Helper()
-	parts := regexp.MustCompile("(?s)`(/usr/local/bin/[^`]+)`.*?```sh\n(.*?)```.*?```yaml\non_event:\n(.*?)```").FindStringSubmatch(section(m.t, "hooks.md", heading))
+	parts := regexp.MustCompile("(?s)`(/usr/local/bin/[^`]+)`.*?```sh\n(.*?)```.*?```yaml\non_event:\n(.*?)```").FindStringSubmatch(text)
 	if parts == nil {
-		m.t.Fatalf("the section %s has no path, script and entry of on_event", heading)
+		m.t.Fatalf("want a path, a script and an entry of on_event in:\n%s", text)
 	}
 	m.runWithInput(strings.NewReplacer(oldNew...).Replace(parts[2]), fmt.Sprintf("cat >%s; chmod 755 %[1]s", parts[1]))
 	return parts[3]
@@ -36,11 +36,13 @@ func TestHookRecipes(t *testing.T) {
 	m.put(deb)
 	m.server()
 	m.run("apt-get install -y " + downloaded)
-	m.readme("Install only the pooler")
+	m.installPooler()
 	m.wait("Alertmanager is ready", "", "curl -sf http://127.0.0.1:9093/-/ready")
 
 	const config = "/etc/pgproxy/pgproxy.yaml"
-	m.runWithInput("on_event:\n"+m.recipe("Mail", "dba@example.com", "postgres@localhost")+m.recipe("Alertmanager"), "cat >>"+config+"; pgproxy reload")
+	entries := m.recipe(section(t, "hooks.md", "Mail", "`/usr/local/bin/"), "dba@example.com", "postgres@localhost") +
+		m.recipe(section(t, "hooks.md", "Alertmanager", "`/usr/local/bin/"))
+	m.runWithInput("on_event:\n"+entries, "cat >>"+config+"; pgproxy reload")
 	test := documented(t, "hooks.md", "Testing the hooks", "sudo pgproxy events test")
 	if got, want := m.run(test), "h1 delivered a test event to on_event[0], on_event[1]\n"; got != want {
 		t.Errorf("%s prints %q, want %q", test, got, want)

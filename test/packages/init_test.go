@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"fmt"
-	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -16,13 +15,7 @@ import (
 // threeCommands returns the commands of the README's section Install.
 func threeCommands(t *testing.T) (install, initialize, join string) {
 	t.Helper()
-	page, err := os.ReadFile(source + "/README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, text, _ := strings.Cut(string(page), "\n## Install\n")
-	text, _, _ = strings.Cut(text, "\n## ")
-	found := regexp.MustCompile(`(?m)^    (.+)$`).FindAllStringSubmatch(text, -1)
+	found := regexp.MustCompile(`(?m)^    (.+)$`).FindAllStringSubmatch(section(t, "../README.md", "Install"), -1)
 	if len(found) != 3 {
 		t.Fatalf("the README's section Install has %d commands, want 3", len(found))
 	}

@@ -2,7 +2,6 @@ package packages
 
 import (
 	"fmt"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -23,13 +22,7 @@ type step struct {
 // readSteps returns the ten numbered steps under the given heading of a manual page.
 func readSteps(t *testing.T, page, heading string) []step {
 	t.Helper()
-	whole, err := os.ReadFile(source + "/docs/" + page)
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, text, _ := strings.Cut(string(whole), "\n## "+heading+"\n")
-	text, _, _ = strings.Cut(text, "\n## ")
-	all := boldSteps(t, text)
+	all := boldSteps(t, section(t, page, heading))
 	if len(all) != 10 {
 		t.Fatalf("%d steps in docs/%s, want ten", len(all), page)
 	}

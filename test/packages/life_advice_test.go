@@ -35,9 +35,7 @@ func (l *life) listed(limits []limit, message string) bool {
 	l.t.Helper()
 	for _, known := range limits {
 		if known.applies(l.draw) && strings.Contains(message, known.message) {
-			if text := strings.Join(strings.Fields(section(l.t, known.page, known.heading)), " "); !strings.Contains(text, known.words) {
-				l.t.Fatalf("docs/%s does not say %q under %q, but pgproxy says: %s", known.page, known.words, known.heading, message)
-			}
+			section(l.t, known.page, known.heading, known.words)
 			return true
 		}
 	}

@@ -37,7 +37,7 @@ func (l *life) prepareUpgrade() string {
 	const page, archiving = "upgrades.md", "WAL archiving during an upgrade"
 	p := readSomeSteps(l.t, page, "PostgreSQL major upgrade")
 	_, prepare := cutLastLine(p.step(1))
-	switch text := section(l.t, page, archiving); {
+	switch text := section(l.t, page, archiving, "--before-archiving '"); {
 	case l.has("cp"): // The manual's command would overwrite files.
 		prepare += ` --set archive_command="$(V=` + fmt.Sprint(l.nextLayout().version) + `; . /nfs/host.sh; archive_command)"`
 	case l.has("pgbackrest"):

@@ -78,19 +78,11 @@ func (m *machine) server() {
 	cd; echo "*:*:*:*:` + password + `" >.pgpass; chmod 600 .pgpass`)
 }
 
-// readme runs the commands of a README section in order, and installs its configuration. It returns the
-// output of the last psql query.
-func (m *machine) readme(section string) (answer string) {
+// installPooler runs the commands of the README's section on the pooler in order, and installs its configuration. It
+// returns the output of the last psql query.
+func (m *machine) installPooler() (answer string) {
 	m.t.Helper()
-	page, err := os.ReadFile(source + "/README.md")
-	if err != nil {
-		m.t.Fatal(err)
-	}
-	_, text, found := strings.Cut(string(page), "\n## "+section+"\n")
-	if !found {
-		m.t.Fatalf("README.md has no section %s", section)
-	}
-	text, _, _ = strings.Cut(text, "\n## ")
+	text := section(m.t, "../README.md", "Install only the pooler")
 	session := ""
 	done := 0
 	for _, part := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$|^    ([^\n]+)$").FindAllStringSubmatch(text, -1) {
@@ -112,7 +104,7 @@ func (m *machine) readme(section string) (answer string) {
 		done++
 	}
 	if done < 9 {
-		m.t.Fatalf("%d steps found in the README's section %s: the pattern misses them", done, section)
+		m.t.Fatalf("%d steps found in the README's section on the pooler, want at least 9", done)
 	}
 	return answer
 }
@@ -147,7 +139,7 @@ func TestInstallAndRemove(t *testing.T) {
 		}
 	}
 
-	answer := m.readme("Install only the pooler")
+	answer := m.installPooler()
 	if !regexp.MustCompile(`(?m)^ *0 +\| 127\.0\.0\.1 +\| 5432 \| up +\| up .*\| primary +\|`).MatchString(answer) {
 		t.Errorf("SHOW pool_nodes answers\n%s", answer)
 	}
@@ -190,11 +182,8 @@ func TestInstallAndRemove(t *testing.T) {
 // supported.
 func serverUnits(t *testing.T) []string {
 	t.Helper()
-	page, err := os.ReadFile(source + "/README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	versions := regexp.MustCompile(`PostgreSQL (\d\d) to (\d\d)`).FindStringSubmatch(string(page))
+	text := section(t, "../README.md", "pgproxy", "supports PostgreSQL 13 to")
+	versions := regexp.MustCompile(`PostgreSQL\s(\d\d)\sto\s(\d\d)`).FindStringSubmatch(text)
 	if versions == nil {
 		t.Fatal("README.md names no range of PostgreSQL versions")
 	}

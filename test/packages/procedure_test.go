@@ -1,11 +1,12 @@
 package packages
 
 import (
-	"os"
 	"regexp"
 	"strconv"
 	"strings"
 	"testing"
+
+	docs "github.com/pgproxy/pgproxy/test/document"
 )
 
 // A procedure is the numbered list under one heading of the manual.
@@ -16,23 +17,17 @@ type procedure struct {
 	used    map[int]bool
 }
 
-var (
-	anyHeading = regexp.MustCompile(`(?m)^#+ `)
-	listItem   = regexp.MustCompile(`^(\d+)\. `)
-)
+var listItem = regexp.MustCompile(`^(\d+)\. `)
 
-// section returns the text between a heading of a manual page and the next heading of any level.
-func section(t *testing.T, page, heading string) string {
+// section returns the text between a heading of a manual page and the next heading of any level. The text must have the
+// phrases. Pass constants here and to the functions below, so that make test can check them without hosts.
+func section(t *testing.T, page, heading string, phrases ...string) string {
 	t.Helper()
-	whole, err := os.ReadFile(source + "/docs/" + page)
+	text, err := docs.Section(source+"/docs/"+page, heading, phrases...)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, text, found := strings.Cut(string(whole), "# "+heading+"\n")
-	if !found {
-		t.Fatalf("docs/%s has no heading %q", page, heading)
-	}
-	return anyHeading.Split(text, 2)[0]
+	return text
 }
 
 // documented returns the first command in a section that starts with begin. The command must not be in a list.

@@ -64,6 +64,7 @@ func TestBeforeProduction(t *testing.T) {
 
 	words := strings.Fields(printed)
 	page, shown := h1.run("cat "+words[len(words)-1]), map[string]bool{}
+	section(t, "production.md", "", "each host", "spare machine", "Name a standby")
 	for _, part := range regexp.MustCompile(`(?m)((?:^\S.*\n)+)\n((?:^    .*\n)+)`).FindAllStringSubmatch(page, -1) {
 		text, commands, hosts := part[1], strings.ReplaceAll(part[2], "URL", webhook), []*machine{h1}
 		switch {

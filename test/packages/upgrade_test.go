@@ -85,7 +85,7 @@ func TestUpgradeAlone(t *testing.T) {
 	m := boot(t, network(t), "h1", debian)
 	m.put(oldDeb(t, installation.Released[0]))
 	m.server()
-	m.readme("Install only the pooler")
+	m.installPooler()
 	m.upgrade()
 }
 
