@@ -31,6 +31,7 @@ func forEachRelease(t *testing.T, test func(*testing.T, release)) {
 		{"level9", []string{"h1", "h2", "w1"}, "10.77.0.1%d:9000"},
 		{"level10", []string{"h1", "h2", "h3"}, "10.77.0.1%d:9000"},
 		{"level11", []string{"h1", "h2", "h3"}, "10.77.0.1%d:9000"},
+		{"level12", []string{"h1", "h2", "h3"}, "10.77.0.1%d:9000"},
 	} {
 		t.Run(r.dir, func(t *testing.T) { test(t, r) })
 	}

@@ -19,23 +19,12 @@ import (
 
 // frozenLevels lists the released format levels whose fields and values are in testdata/released/LEVEL.txt. Never edit
 // those files.
-var frozenLevels = []int{Release110, Release120, Release130}
+var frozenLevels = []int{Release110, Release120, Release130, Release140}
 
 // unreleased lists the fields and values that no released level has, in the form of those files. Add a line only after
 // you have made sure that no member writes the field or value while State.Format is a released level:
 // Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
-var unreleased = []string{
-	"cause.Code = admits_no_member",
-	"cause.Code = fetching_for_defect",
-	"cluster.EventKind = node_crashed",
-	"cluster.Kind = crashed",
-	"cluster.ProblemKind = not_ready",
-	"cluster.EventKind = restart_canceled",
-	"cluster.Change unlogged,omitempty bool",
-	"cluster.Command unlogged,omitempty bool",
-	"cluster.Operation unlogged,omitempty bool",
-	"cluster.Restart node,omitempty string",
-}
+var unreleased = []string{}
 
 // TestReleasedLevelsAreFrozen compares the fields and values of State and Command with those of the releases. A member
 // with such a release stops at a field or kind that it does not know.

@@ -57,13 +57,15 @@ const (
 	Release120 = 10
 	// Release130 is the level of release 1.3.0. It adds failover.tolerance, restores and the restart after a minor update.
 	Release130 = 11
-	// Release140 is the level of release 1.4.0. Every new field, kind or value, and every change to the result
-	// of Apply, requires it, because the lower levels are released.
+	// Release140 is the level of release 1.4.0. It adds the problem not_ready, and records crashes and emptied unlogged tables.
 	Release140 = 12
+	// Release150 is the level of release 1.5.0. Every new field, kind or value, and every change to the result
+	// of Apply, requires it, because the lower levels are released.
+	Release150 = 13
 	// Format is the highest format level that this version can read. Use it only to reject newer data and to
 	// report a member's level. To test whether a feature is available, compare with the constant of the
 	// release that introduced it, because Format grows with later releases.
-	Format = Release140
+	Format = Release150
 )
 
 // State is the cluster state that Raft replicates. It is immutable. Apply returns a new State for every

@@ -61,7 +61,7 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 			break
 		}
 		switch commit {
-		case "e27c3eeb", "ddae22a9", "6cbb44bb":
+		case "23eb097f", "e27c3eeb", "ddae22a9", "6cbb44bb":
 			checkMixedSharing(configTest{restartTest{t, in}}, i+1)
 		case "3513649a":
 			checkMixedConfig(configTest{restartTest{t, in}})
