@@ -10,7 +10,7 @@ const (
 	Both   Code = "both"   // two causes: Inner and Next
 )
 
-// The evidence against a server. The first word of each text names a row of the table in docs/failover.md, S4.
+// The evidence against a server. The first word of each text names a row of the table in docs/failover-details.md.
 const (
 	ShutDown             Code = "shut_down"
 	NoProcess            Code = "no_process"

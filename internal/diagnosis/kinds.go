@@ -483,7 +483,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "unprepared", Severity: Note,
-		Meaning: "A server lacks something that makes a failover or a rejoin slower, such as `wal_log_hints`, or that only an operator's command would need. A member of 1.3.0 or earlier reports all its findings here.",
+		Meaning: "A server lacks something that makes a failover or a rejoin slower, such as `wal_log_hints`, or that only an operator's command would need.",
 		Remedy:  "Add what the message names.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "$backend is missing a prerequisite for failover"},
 	},

@@ -38,7 +38,7 @@ var slots = []string{
 // A new or reworded reason needs a code in package cause instead.
 const phrases = evidencePhrases + operationPhrases + statusPhrases + outagePhrases + configurationPhrases + earlierPhrases
 
-// evidencePhrases are the row names of the table in docs/failover.md, S4, and the evidence for each row.
+// evidencePhrases are the row names of the table in docs/failover-details.md, and the evidence for each row.
 const evidencePhrases = `
 shut down
 no process

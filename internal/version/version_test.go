@@ -50,13 +50,14 @@ func TestChangelogNamesVersion(t *testing.T) {
 func TestChangelogSections(t *testing.T) {
 	changelog, err1 := os.ReadFile("../../CHANGELOG.md")
 	manual, err2 := os.ReadFile("../../docs/upgrades.md")
-	if err := errors.Join(err1, err2); err != nil {
+	old, err3 := os.ReadFile("../../docs/old-releases.md")
+	if err := errors.Join(err1, err2, err3); err != nil {
 		t.Fatal(err)
 	}
 	const first = "### What you must do"
 	sections := regexp.MustCompile(`(?m)^## (.*)\n+(.*)`).FindAllStringSubmatch(string(changelog), -1)
 	for i, s := range sections {
-		if row := "| [" + s[1] + "]("; !strings.Contains(string(manual), row) {
+		if row := "| [" + s[1] + "]("; !strings.Contains(string(manual)+string(old), row) {
 			t.Errorf("the table of releases in docs/upgrades.md lacks %s, want a row that begins with %q", s[1], row)
 		}
 		if i < len(sections)-1 && s[2] != first {

@@ -22,8 +22,7 @@ func (c *console) configCommand() *cobra.Command {
 pgproxy's keys, PostgreSQL's settings and client rules which the cluster stores, and which
 overrides the files of every host. It is empty until you change it.
 
-The subcommands set, unset, edit and apply work only on the Unix socket of a member, and require
-release 1.1.0 or later on all members.`,
+The subcommands set, unset, edit and apply work only on the Unix socket of a member.`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return usage("usage: config diff | show | set KEY=VALUE... | unset KEY... | edit | apply FILE")

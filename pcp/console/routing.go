@@ -26,8 +26,7 @@ Columns:
   EXAMPLE      one of the reads, or the statement that took its transaction to the primary,
                without comments and constants
 
-If a member does not respond or runs a release before 1.1.0, its reads are omitted and a warning
-goes to standard error.`,
+If a member does not respond, its reads are omitted and a warning goes to standard error.`,
 		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return queryClusters(cmd.Context(), c, (*pcp.Client).Routing, routingText)

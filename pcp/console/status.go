@@ -392,7 +392,7 @@ func capitalize(s string) string {
 }
 
 // withoutErrors removes driver errors from the reason of a change. It keeps the failure type (a row of the
-// table in docs/failover.md) and its evidence. The history command shows the full reason.
+// table in docs/failover-details.md) and its evidence. The history command shows the full reason.
 func withoutErrors(c pcp.Change) pcp.Change {
 	separator := " ("
 	switch stored := cause.Of(nil, c.Reason); {

@@ -158,7 +158,7 @@ func TestRestoringHostIsLost(t *testing.T) {
 func TestSecondRecoveryByHand(t *testing.T) {
 	l := shortLife(t, "pgdg", "two-hosts")
 	defer l.reportFailure()
-	p, early := readSomeSteps(t, "backups.md", "Recovery by hand"), l.now()
+	p, early := readSomeSteps(t, "recovery-by-hand.md", "The whole cluster"), l.now()
 	l.check()
 	right := l.now()
 	l.mustAsk(l.application(virtualIP+":9999"), "DROP TABLE log")
@@ -197,7 +197,7 @@ func TestMajorBackupFromBefore(t *testing.T) {
 	l.do("major-upgrade", (*life).majorUpgrade)
 	l.do("finish", (*life).finish)
 
-	byHand, back := readProcedure(t, "backups.md", "Recovery by hand"), readProcedure(t, "recovery-by-hand.md", "A backup from before a major upgrade")
+	byHand, back := readProcedure(t, "recovery-by-hand.md", "The whole cluster"), readProcedure(t, "recovery-by-hand.md", "A backup from before a major upgrade")
 	restore := strings.TrimSpace(byHand.step(3, exampleTarget, target)) + " " + back.step(5, "20261222-020000F", label)
 	l.sh("h1", "pgproxy restore begin --yes; "+restore)
 	for _, command := range []string{"restore try", "server start"} {

@@ -16,7 +16,7 @@ func (l *life) takeBackup() {
 
 // pointInTime makes a mistake, and returns to the time before it. Without an archive, it returns to a base backup.
 func (l *life) pointInTime() {
-	p := readProcedure(l.t, "backups.md", "Recovery by hand")
+	p := readProcedure(l.t, "recovery-by-hand.md", "The whole cluster")
 	if !l.archives() {
 		l.takeBackup()
 	}
