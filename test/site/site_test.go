@@ -100,6 +100,12 @@ func checkLinks(t *testing.T, file string) {
 	}
 }
 
+// fieldWords maps the terms that readers know from other products to a page that the search must find.
+var fieldWords = map[string]string{
+	"split brain": "concepts", "RPO": "failover", "RTO": "failover", "PITR": "backups",
+	"Kerberos": "security", "schema migrations": "pooling", "FIPS": "support",
+}
+
 // browse finds one page by search, and another one, with a diagram, through the navigation.
 func browse(t *testing.T, dir string, width int) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -118,19 +124,35 @@ func browse(t *testing.T, dir string, width int) {
 			return await.Equal(got, want)
 		})
 	}
+	search := func(words string) {
+		t.Helper()
+		must(t, b.Eval(ctx, `{const field = document.querySelector('#mdbook-searchbar');
+			field.value = '`+words+`';
+			field.dispatchEvent(new KeyboardEvent('keyup'))}`, nil))
+		awaitText(`document.querySelector('#mdbook-searchresults-header').textContent.includes('`+words+`')`, "true")
+	}
 	const title, firstResult = `document.querySelector('main h1').innerText`, `document.querySelector('#mdbook-searchresults a')`
 
 	must(t, b.Show(ctx, width, 900, false))
 	must(t, b.Open(ctx, "file://"+dir+"/index.html"))
 	awaitText(title, "pgproxy")
 	must(t, b.Eval(ctx, `document.querySelector('#mdbook-search-toggle').click()`, nil))
-	must(t, b.Eval(ctx, `const field = document.querySelector('#mdbook-searchbar');
-		field.value = 'full disk';
-		field.dispatchEvent(new KeyboardEvent('keyup'))`, nil))
+	for words, page := range fieldWords {
+		search(words)
+		awaitText(`document.querySelector('#mdbook-searchresults a[href*="`+page+`"]') !== null`, "true")
+	}
+	search("full disk")
 	awaitText(firstResult+".hash", "#a-disk-is-full")
 	must(t, b.Eval(ctx, firstResult+".click()", nil))
 	awaitText(title, "Troubleshooting")
 	awaitText(`document.documentElement.scrollWidth <= `+fmt.Sprint(width), "true")
+	awaitText(`getComputedStyle(document.querySelector('main td:nth-child(3)')).display === 'block'`, fmt.Sprint(width < 600))
+
+	// Only the part of the sidebar with the current page is unfolded, until a click on the title of another part.
+	const unfolded = `[...document.querySelectorAll('#mdbook-sidebar .expanded > span > span')].map(e => e.textContent)`
+	awaitText(unfolded, "Guide")
+	must(t, b.Eval(ctx, `[...document.querySelectorAll('#mdbook-sidebar span > span')].find(e => e.textContent === 'Migrate').click()`, nil))
+	awaitText(unfolded, "Guide,Migrate")
 
 	must(t, b.Eval(ctx, `document.querySelector('#mdbook-sidebar a[href$="/failover.html"]').click()`, nil))
 	awaitText(title, "Failover")
