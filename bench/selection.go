@@ -42,7 +42,7 @@ func manualTables(o options) map[string]selection {
 			crowdCase(o, "simple"):                 {pgbouncer, pgproxy, equalPools},
 		},
 		"odyssey": {
-			selectCase:        {pgbouncer, odyssey, pgproxyP, preparing},
+			selectCase:        {odyssey, pgproxyP, preparing}, // The first table compares these with PgBouncer.
 			tenantCase:        {pgbouncer, odyssey, oneStandby},
 			tenantScalingCase: {pgbouncer, odyssey, threeServers},
 		},

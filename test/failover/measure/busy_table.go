@@ -38,6 +38,16 @@ func (r *busyRow) target() string {
 	return text + ": missed"
 }
 
+// targets returns a line on the target of each row that has a result. They are for developers, and not for the manual.
+func (b *busyBench) targets() (text string) {
+	for _, r := range b.rows {
+		if len(r.times) > 0 {
+			text += fmt.Sprintf("target of %s: %s\n", r.scenario.Name, r.target())
+		}
+	}
+	return text
+}
+
 // markdown formats the rows that have a result.
 func (b *busyBench) markdown() string {
 	var text strings.Builder
@@ -45,11 +55,11 @@ func (b *busyBench) markdown() string {
 	if b.sustained != 0 {
 		fmt.Fprintf(&text, " The cluster sustains %d.", b.sustained)
 	}
-	text.WriteString("\n\n| failure | runs | median time until nine tenths of the rate are back | longest | errors in all runs | target |\n|---|--:|--:|--:|---|---|\n")
+	text.WriteString("\n\n| failure | runs | median time until nine tenths of the rate are back | longest | errors in all runs |\n|---|--:|--:|--:|---|\n")
 	for _, r := range b.rows {
 		if len(r.times) > 0 {
-			fmt.Fprintf(&text, "| %s | %d | %.2f s | %.2f s | %s | %s |\n",
-				r.scenario.What, len(r.times), median(r.times).Seconds(), slices.Max(r.times).Seconds(), formatErrors(r.errors), r.target())
+			fmt.Fprintf(&text, "| %s | %d | %.2f s | %.2f s | %s |\n",
+				r.scenario.What, len(r.times), median(r.times).Seconds(), slices.Max(r.times).Seconds(), formatErrors(r.errors))
 		}
 	}
 	return text.String() + "\n"

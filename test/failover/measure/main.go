@@ -108,7 +108,7 @@ func run(ctx context.Context) error {
 		return idleErr
 	}
 	err = busy.run(ctx, programs, o, loaded)
-	fmt.Print(busy.markdown())
+	fmt.Print(busy.markdown(), busy.targets())
 	if err == nil && o.doc != "" {
 		err = document.Fill(o.doc, "busy failovers", busy.markdown())
 	}
