@@ -45,6 +45,13 @@ func TestChangelogNamesVersion(t *testing.T) {
 	}
 }
 
+func TestReadmeNamesVersion(t *testing.T) {
+	readme, err := os.ReadFile("../../README.md")
+	if want := "This is pgproxy " + Short("") + "."; !strings.Contains(string(readme), want) {
+		t.Errorf("README.md lacks %q (%v), want it in the introduction", want, err)
+	}
+}
+
 // TestChangelogSections checks that each release has a number and a row in the manual's table, and that its section
 // begins with the steps for an upgrade. The oldest release has no such steps.
 func TestChangelogSections(t *testing.T) {
