@@ -83,7 +83,7 @@ type Options struct {
 	InitRules bool
 
 	SplitDisks bool // gives pgproxy's data_dir, PGDATA and pg_wal separate disks of that size
-	SlowDisks  bool // allows Host.SlowDisk; needs gcc
+	SlowDisks  bool // allows Host.SlowDisk and Host.SlowStart; needs gcc
 	Gateway    bool // makes the client host the gateway in vip.check
 	Networks   bool // adds networks for heartbeats and replication to the hosts with a server
 	Archive    bool // makes all servers archive their WAL to ArchiveDir
@@ -137,6 +137,9 @@ func New(ctx context.Context, o Options) (*Cluster, error) {
 	}
 	if o.LogLevel == "" {
 		o.LogLevel = "info"
+	}
+	if value, set := o.Settings["fsync"]; set && o.Disk != 0 {
+		return nil, fmt.Errorf("set fsync to %s: a host's own disk loses unsynced writes, so it needs the default", value)
 	}
 	bin, err := o.binaries()
 	if err != nil {
@@ -318,6 +321,11 @@ func (c *Cluster) Start(ctx context.Context) error {
 			return err
 		}
 	}
+	for _, h := range c.Hosts { // the rig has written their files without syncing them
+		if err := h.Sync(); err != nil {
+			return err
+		}
+	}
 	for _, h := range members {
 		if err := h.StartMember(); err != nil {
 			return err
@@ -411,8 +419,17 @@ func checkReady(nodes []Node) error {
 }
 
 // CutPower simulates a power failure by killing all members and servers. It kills the members first, so that
-// none of them sees a server die. Use StartMember to bring a host back.
-func (c *Cluster) CutPower() error {
+// none of them sees a server die. The hosts' disks lose their unsynced writes. Use StartMember to bring a host back.
+func (c *Cluster) CutPower() (err error) {
+	if c.o.Disk != 0 {
+		for _, h := range c.Hosts {
+			err = errors.Join(err, h.Freeze())
+		}
+		for _, h := range c.Hosts {
+			err = errors.Join(err, h.losePower())
+		}
+		return err
+	}
 	var members, servers []int
 	for _, h := range c.Hosts {
 		members, servers = append(members, h.MemberProcesses()...), append(servers, h.ServerProcesses()...)

@@ -8,18 +8,25 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// Disk is an ext4 file system on a loop device. Hosts have disks if Options.Disk is set.
+// Disk is an ext4 file system on a loop device. Hosts have disks if Options.Disk is set. A disk loses its unsynced
+// writes when its host loses power.
 type Disk struct {
 	dir  string // the mount point
 	size int64
+
+	// mu is locked during each change, because a fence device can cut the power at any time.
+	mu struct {
+		sync.Mutex
+		stalled bool
+	}
 }
 
 // Disks holds the disks of a host's three directories. Unless Options.SplitDisks is set, they are all the
@@ -139,11 +146,16 @@ func (d *Disk) checkWriteFails(want unix.Errno) error {
 
 // Fill uses up all free space on the disk.
 func (d *Disk) Fill() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	file, err := os.Create(d.filler())
 	if err != nil {
 		return fmt.Errorf("fill the disk: %w", err)
 	}
 	defer file.Close()
+	if err := file.Sync(); err != nil { // Free must find the file after a power cut
+		return fmt.Errorf("fill the disk: %w", err)
+	}
 	size := int64(0)
 	for range 3 { // retry, because a server may delete a file in the meantime
 		for step := d.size; step >= 4096; {
@@ -165,6 +177,8 @@ func (d *Disk) Fill() error {
 
 // Free releases the space that Fill allocated.
 func (d *Disk) Free() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	if err := os.Remove(d.filler()); err != nil {
 		return fmt.Errorf("free the disk: %w", err)
 	}
@@ -174,6 +188,8 @@ func (d *Disk) Free() error {
 // MakeReadOnly aborts the file system, as ext4 does after an I/O error. All writes then fail with EROFS, even
 // on open files, until Host.Reboot is called.
 func (d *Disk) MakeReadOnly() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	if err := run("sync", "--file-system", d.dir); err != nil { // the rig copies data directories without syncing them
 		return err
 	}
@@ -185,32 +201,11 @@ func (d *Disk) MakeReadOnly() error {
 
 // Reboot kills all processes on the host, remounts a disk that MakeReadOnly has aborted, and starts pgproxy.
 func (h *Host) Reboot(ctx context.Context, d *Disk) error {
-	err := await.Poll(ctx, "the disk of "+h.Name+" is unmounted", func(context.Context) error {
-		// Kill the member first, so that it does not see its server die.
-		if err := pgserver.Signal(h.MemberProcesses(), unix.SIGKILL); err != nil {
-			return err
-		}
-		pids, err := h.Net.Processes()
-		if err != nil {
-			return err
-		}
-		if len(pids) > 0 {
-			return errors.Join(fmt.Errorf("processes %v are left", pids), pgserver.Signal(pids, unix.SIGKILL))
-		}
-		return unix.Unmount(d.dir, 0)
-	})
+	d.mu.Lock()
+	err := h.killAndRemount(ctx, d)
+	d.mu.Unlock()
 	if err != nil {
 		return err
-	}
-	// Removing the mount point also unmounts the copies that other mount namespaces have inherited.
-	if err := errors.Join(os.Remove(d.dir), os.Mkdir(d.dir, 0o711)); err != nil {
-		return fmt.Errorf("replace mount point: %w", err)
-	}
-	if err := d.mount(); err != nil {
-		return err
-	}
-	if err := d.tryWrite(); err != nil {
-		return fmt.Errorf("write after the reboot: %w", err)
 	}
 	h.awaitMember()
 	return h.StartMember()
@@ -227,6 +222,8 @@ fsfreeze --unfreeze "$1"`
 
 // Stall blocks all writes to the disk until thaw is called or limit has passed.
 func (d *Disk) Stall(limit time.Duration) (thaw func() error, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	cmd := exec.Command("sh", "-c", stallScript, "sh", d.dir, strconv.FormatFloat(limit.Seconds(), 'f', 3, 64))
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
@@ -236,9 +233,14 @@ func (d *Disk) Stall(limit time.Duration) (thaw func() error, err error) {
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("stall %s: %w", d.dir, err)
 	}
-	thaw = func() error { return errors.Join(in.Close(), cmd.Wait()) }
 	if _, err := out.Read(make([]byte, 16)); err != nil {
-		return nil, errors.Join(fmt.Errorf("stall %s: the file system is not frozen", d.dir), thaw())
+		return nil, errors.Join(fmt.Errorf("stall %s: the file system is not frozen", d.dir), in.Close(), cmd.Wait())
 	}
-	return thaw, nil
+	d.mu.stalled = true
+	return func() error {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.mu.stalled = false
+		return errors.Join(in.Close(), cmd.Wait())
+	}, nil
 }

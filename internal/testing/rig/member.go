@@ -292,7 +292,7 @@ func (h *Host) DeleteMemberData() error {
 	if err := os.RemoveAll(h.MemberDir); err != nil {
 		return fmt.Errorf("delete pgproxy's data of %s: %w", h.Name, err)
 	}
-	return h.makeDirs()
+	return errors.Join(h.makeDirs(), h.Sync())
 }
 
 // Panicked returns an error with the first panic of each host's member, or nil if none has panicked.

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
@@ -21,7 +23,7 @@ func (h *Host) IsOff() bool {
 	return h.power.off
 }
 
-// SwitchOff takes the carrier from the host's cables and kills its processes.
+// SwitchOff takes the carrier from the host's cables and kills its processes. Its disks lose their unsynced writes.
 func (h *Host) SwitchOff() (err error) {
 	h.power.Lock()
 	defer h.power.Unlock()
@@ -29,7 +31,19 @@ func (h *Host) SwitchOff() (err error) {
 	for _, cable := range h.Cables {
 		err = errors.Join(err, cable.Pull())
 	}
-	return errors.Join(err, h.signalAll(syscall.SIGSTOP), h.signalAll(syscall.SIGKILL))
+	return errors.Join(err, h.signalAll(syscall.SIGSTOP), h.losePower())
+}
+
+// SwitchOffTogether switches hosts off. It first stops all their processes, so that no host sees another one fail.
+func SwitchOffTogether(hosts []*Host) (err error) {
+	for _, h := range hosts {
+		err = errors.Join(err, h.Freeze())
+	}
+	var g errgroup.Group
+	for _, h := range hosts {
+		g.Go(h.SwitchOff)
+	}
+	return errors.Join(err, g.Wait())
 }
 
 // SwitchOn undoes SwitchOff and starts pgproxy. It does nothing if the host is on.
@@ -84,7 +98,7 @@ func (h *Host) Snapshot() (restore func() error, err error) {
 				return fmt.Errorf("restore the snapshot of %s: %w", h.Name, err)
 			}
 		}
-		return nil
+		return h.Sync()
 	}
-	return restore, errors.Join(err, h.signalAll(syscall.SIGCONT))
+	return restore, errors.Join(err, h.signalAll(syscall.SIGCONT), h.Sync())
 }

@@ -327,7 +327,7 @@ func (h *Host) DeleteData() (err error) {
 	if err := errors.Join(os.RemoveAll(h.DataDir), os.RemoveAll(h.tablespaceDir())); err != nil {
 		return fmt.Errorf("delete data directory of %s: %w", h.Name, err)
 	}
-	return nil
+	return h.Sync()
 }
 
 // BesideData lists the files in the host's directory, where a rebuild creates the new data directory.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"syscall"
 
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 )
@@ -112,17 +111,10 @@ func (c *Cluster) AddWitness(name string) (*Host, error) {
 	return c.Host(name), c.Host(name).writeConfig()
 }
 
-// SwitchOff isolates the site and switches its hosts off. It first stops all their processes, so that no host sees
-// another one fail.
-func (s *Site) SwitchOff() (err error) {
+// SwitchOff isolates the site and switches its hosts off together.
+func (s *Site) SwitchOff() error {
 	s.Net.Isolate()
-	for _, h := range s.Hosts {
-		err = errors.Join(err, h.signalAll(syscall.SIGSTOP))
-	}
-	for _, h := range s.Hosts {
-		err = errors.Join(err, h.SwitchOff())
-	}
-	return err
+	return SwitchOffTogether(s.Hosts)
 }
 
 // SwitchOn switches the site's hosts on. The site stays isolated until Net.Reconnect is called.

@@ -31,3 +31,12 @@ func (h *Host) SlowDisk(write, replay time.Duration) error {
 	}
 	return h.c.bin.WriteFile(h.slowDiskFile(), slowdisk.Delays(write, replay))
 }
+
+// SlowStart delays each start of the host's server: pg_ctl sleeps for launch before it starts the postmaster, and the
+// server for recovery before it replays any WAL. It ends the delays of SlowDisk, and needs Options.SlowDisks.
+func (h *Host) SlowStart(launch, recovery time.Duration) error {
+	if !h.c.o.SlowDisks {
+		return errors.New("slow a start down: Options.SlowDisks is not set")
+	}
+	return h.c.bin.WriteFile(h.slowDiskFile(), slowdisk.StartDelays(launch, recovery))
+}

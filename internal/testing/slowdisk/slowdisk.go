@@ -47,3 +47,8 @@ func Environment(library, file string) []string {
 func Delays(write, replay time.Duration) string {
 	return fmt.Sprintln(write.Microseconds(), replay.Microseconds())
 }
+
+// StartDelays returns another content of that file: the delay of pg_ctl start, and that of the first WAL page that a server replays.
+func StartDelays(launch, recovery time.Duration) string {
+	return fmt.Sprintln(0, 0, launch.Microseconds(), recovery.Microseconds())
+}

@@ -65,7 +65,7 @@ var siteFaults = []fault{
 	{"takeover", func(t target) injection {
 		s := injection{
 			what: "all hosts except " + t.host.Name + " lose power", part: "power", host: t.other, mayReplace: t.other.Name, persists: true,
-			begin: func(context.Context) error { return each(except(t.Hosts, t.host), (*rig.Host).SwitchOff) },
+			begin: func(context.Context) error { return rig.SwitchOffTogether(except(t.Hosts, t.host)) },
 		}
 		if len(t.Hosts) > 2 {
 			s.waits = waitMajority
@@ -199,10 +199,7 @@ func restoreDisk(t target) injection {
 			if err := errors.Join(t.operator.chaos.settle(ctx, t.Run), t.awaitAcked(ctx, time.Now(), 40)); err != nil {
 				return err
 			}
-			if len(off) > 1 {
-				err = t.CutPower()
-			}
-			return errors.Join(err, each(off, (*rig.Host).SwitchOff))
+			return rig.SwitchOffTogether(off)
 		},
 		end: func(context.Context) error { return errors.Join(restore(), each(off, (*rig.Host).SwitchOn)) },
 	}

@@ -102,5 +102,5 @@ func editConfig(h *rig.Host, change *strings.Replacer) error {
 	if changed == string(text) {
 		return fmt.Errorf("edit %s: the text to replace is missing", h.Config)
 	}
-	return os.WriteFile(h.Config, []byte(changed), 0o600)
+	return errors.Join(os.WriteFile(h.Config, []byte(changed), 0o600), h.Sync())
 }
