@@ -17,6 +17,7 @@ import (
 func (t *translation) pgpool(text string) {
 	t.readPgpool(t.path, text)
 	t.apply(pgpoolRules)
+	t.noteUnknownValues()
 	t.pgpoolListeners()
 	t.pgpoolTLS()
 	members := t.pgpoolMembers()
@@ -262,10 +263,7 @@ var onlyEcho = regexp.MustCompile(`^\s*(/bin/|/usr/bin/)?echo\b[^;&|$\x60]*$`)
 func (t *translation) pgpoolFailover(servers []server, members []watchdogMember) {
 	command := t.get("failover_command")
 	elsewhere := slices.IndexFunc(servers, func(s server) bool { return s.member < 0 })
-	flagged := slices.IndexFunc(servers, func(s server) bool {
-		flag := strings.ToUpper(t.get(fmt.Sprintf("backend_flag%d", s.number)).value)
-		return strings.Contains(flag, "DISALLOW_TO_FAILOVER") || strings.Contains(flag, "ALWAYS_PRIMARY")
-	})
+	flagged := slices.IndexFunc(servers, func(s server) bool { return forbidsFailover(t.get(fmt.Sprintf("backend_flag%d", s.number))) })
 	external := func(why string) { t.doc.set("failover.mode", "external", setting{}, why) }
 	switch {
 	case flagged >= 0:
