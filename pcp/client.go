@@ -40,7 +40,7 @@ type Client struct {
 }
 
 // IfNeeded returns a client whose commands succeed and change nothing if the cluster is already in the requested state.
-// That concerns Attach, Detach, MoveAddress, the promotions, and the removal of shared keys. It shares the connections of c.
+// That concerns Attach, Detach, MoveAddress, the promotions, the rebuilds, and the removal of shared keys. It shares the connections of c.
 func (c *Client) IfNeeded() *Client {
 	one := *c
 	one.ifNeeded = true
@@ -116,7 +116,8 @@ type RebuildOptions struct {
 
 // Rebuild is like Recover, with further options.
 func (c *Client) Rebuild(ctx context.Context, node string, o RebuildOptions, fn func(Progress) error) (string, error) {
-	return stream(ctx, c, http.MethodPost, "recover", nodeRequest{Node: node, InPlace: o.InPlace, FromPrimary: o.FromPrimary, DryRun: o.DryRun}, fn)
+	q := nodeRequest{Node: node, InPlace: o.InPlace, FromPrimary: o.FromPrimary, DryRun: o.DryRun, IfNeeded: c.ifNeeded}
+	return stream(ctx, c, http.MethodPost, "recover", q, fn)
 }
 
 // Promote performs a switchover to node and passes its events to fn. Afterward it waits up to a minute for

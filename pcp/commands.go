@@ -46,7 +46,7 @@ type nodeRequest struct {
 	AcceptDefects bool `json:"accept_defects,omitempty"`
 	// For is the planned duration of a detach, in seconds.
 	For float64 `json:"for_seconds,omitempty"`
-	// IfNeeded lets attach, detach and promote succeed if the server is already in the requested state.
+	// IfNeeded lets attach, detach, promote and recover succeed if the server is already in the requested state.
 	IfNeeded bool `json:"if_needed,omitempty"`
 	// DryRun makes promote and recover stop after their checks.
 	DryRun bool `json:"dry_run,omitempty"`
@@ -103,8 +103,8 @@ func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
 	if o.For != 0 && r.verb != "detach" {
 		return o, httpErrorf(http.StatusBadRequest, "for_seconds is only valid for detach")
 	}
-	if o.IfNeeded && !slices.Contains([]string{"attach", "detach", "promote"}, r.verb) {
-		return o, httpErrorf(http.StatusBadRequest, "if_needed is only valid for attach, detach and promote")
+	if o.IfNeeded && !slices.Contains([]string{"attach", "detach", "promote", "recover"}, r.verb) {
+		return o, httpErrorf(http.StatusBadRequest, "if_needed is only valid for attach, detach, promote and recover")
 	}
 	if r.dryRun = o.DryRun; o.DryRun && r.verb != "promote" && r.verb != "recover" {
 		return o, httpErrorf(http.StatusBadRequest, "dry_run is only valid for promote and recover")

@@ -33,6 +33,51 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 	if !s.deps.Managed {
 		return conflict("recover requires failover.mode: managed")
 	}
+	if o.IfNeeded {
+		return s.recoverIfNeeded(ctx, r, o)
+	}
+	return s.rebuild(ctx, r, o)
+}
+
+// recoverIfNeeded rebuilds a backend only if it has no data, so that a script cannot discard any. It waits for a
+// rebuild that is running.
+func (s *Server) recoverIfNeeded(ctx context.Context, r *request, o nodeRequest) error {
+	b := s.deps.Cluster.State().Backend(o.Node)
+	switch {
+	case b == nil:
+		return unknownServer(s.deps.Cluster.State(), o.Node)
+	case b.Status == cluster.StatusDetached:
+		return r.out.endReached(true, "%s is detached", o.Node)
+	case rebuildRuns(b) && o.DryRun:
+		return r.out.endReached(true, "%s is being rebuilt", o.Node)
+	case rebuildRuns(b):
+		return s.followRebuild(ctx, r, b)
+	}
+	if err := s.awaitAgents(ctx, b); err != nil {
+		return err
+	}
+	reports, err := s.deps.reports(ctx)
+	if err != nil {
+		return err
+	}
+	switch l := agentReport(reports, b.Agent, b.Name); {
+	case l.ServerIs(cluster.ServerMissing) || b.Rebuilding():
+		err := s.rebuild(ctx, r, o)
+		if b = s.deps.Cluster.State().Backend(o.Node); refused(err) && !r.proposed && rebuildRuns(b) { // Another request was faster.
+			return s.followRebuild(ctx, r, b)
+		}
+		return err
+	case !b.Up() && l.AnyTrouble() != "":
+		return conflict("%s has data, which --if-needed never replaces, but its agent reports: %s", o.Node, l.AnyTrouble())
+	}
+	return r.out.endReached(true, "%s has data", o.Node)
+}
+
+// rebuildRuns reports whether b is being rebuilt, and no attempt has failed. b may be nil.
+func rebuildRuns(b *cluster.Backend) bool { return b.Rebuilding() && b.Recovery.Failed == "" }
+
+// rebuild starts a rebuild, and follows it.
+func (s *Server) rebuild(ctx context.Context, r *request, o nodeRequest) error {
 	next, _, err := s.proposeRecovery(ctx, r, o)
 	if errors.Is(err, errDryRun) {
 		return r.out.endDryRun("%s would be rebuilt", o.Node)
@@ -41,15 +86,20 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		return err
 	}
 	b := next.Backend(o.Node)
-	if b == nil || b.Recovery == nil {
+	if !b.Rebuilding() {
 		return fmt.Errorf("BUG: a rebuild of %s was started, but the cluster state does not have it", o.Node)
 	}
-	id, agent := b.Recovery.ID, b.Agent
+	return s.followRebuild(ctx, r, b)
+}
+
+// followRebuild streams the progress of b's rebuild until it succeeds or fails.
+func (s *Server) followRebuild(ctx context.Context, r *request, b *cluster.Backend) error {
+	id, agent, node := b.Recovery.ID, b.Agent, b.Name
 	var done time.Time
 	waitsSince := time.Now() // since when the rebuilt server has neither streamed nor advanced
 	var last []byte
 	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
-		over, err := recoveryResult(state, id, o.Node)
+		over, err := recoveryResult(state, id, node)
 		switch {
 		case err != nil:
 			return true, err
@@ -58,12 +108,12 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		}
 		reports, err := s.deps.reports(ctx)
 		switch {
-		case over && (err == nil && streamsAgain(reports, o.Node) || time.Since(done) > followWait):
-			return true, r.out.end("%s was rebuilt", o.Node)
+		case over && (err == nil && streamsAgain(reports, node) || time.Since(done) > followWait):
+			return true, r.out.endWith(Effect{Changed: new(r.proposed)}, "%s was rebuilt", node)
 		case err != nil || over:
 			return false, nil // keep waiting: the leader may be changing, or the server does not stream yet
 		}
-		l := agentReport(reports, agent, o.Node)
+		l := agentReport(reports, agent, node)
 		if !awaitsStream(l, id) {
 			waitsSince = time.Now()
 		} else if time.Since(waitsSince) > rebuiltWait {

@@ -31,7 +31,7 @@ A server that failed and has come back does not need this command. It rejoins au
 		}),
 		c.repeatable("NODE is already detached", c.detachCommand()),
 		c.adoptCommand(),
-		c.withDryRun(c.recoverCommand()),
+		c.withDryRun(c.repeatable("NODE has data or is detached", c.recoverCommand())),
 		c.withDryRun(c.repeatable("NODE is already the primary", c.promoteCommand())),
 		c.restartCommand(),
 		c.upgradeCommand(),
@@ -502,9 +502,10 @@ rebuild. The exit status is 0 if the server was rebuilt, and 1 if the command fa
 interrupted.`,
 		Args: exactArgs("NODE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
+			c.prompt.yes = c.prompt.yes || c.ifNeeded // No data is at stake.
 			if o.DryRun = c.dryRun; o.DryRun {
 				sentence, err := client.Rebuild(ctx, args[0], o, func(pcp.Progress) error { return nil })
-				if effects, _ := describeRebuild(ctx, client, args[0], o); err == nil && effects != "" {
+				if effects, _ := describeRebuild(ctx, client, args[0], o); err == nil && effects != "" && !c.ifNeeded {
 					sentence = effects + " " + sentence
 				}
 				return sentence, err

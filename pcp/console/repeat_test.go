@@ -13,6 +13,7 @@ func TestOptionsForAutomation(t *testing.T) {
 		{"promote h2 --if-needed --dry-run", "promote", `{"node":"h2","if_needed":true,"dry_run":true}`},
 		{"promote h2 --accept-loss --dry-run", "promote", `{"node":"h2","accept_loss":true,"dry_run":true}`},
 		{"recover h2 --dry-run", "recover", `{"node":"h2","dry_run":true}`},
+		{"recover h2 --if-needed", "recover", `{"node":"h2","if_needed":true}`},
 		{"vip move a h2 --if-needed", "vip/move", `{"address":"a","member":"h2","if_needed":true}`},
 		{"config unset a --if-needed", "config/shared", `{"unset":["a"],"if_needed":true}`},
 		{"config set a=1 --dry-run", "config/shared", `{"set":{"a":"1"},"dry_run":true}`},

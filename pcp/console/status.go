@@ -66,7 +66,8 @@ func (t statusProblem) String() string {
 }
 
 func (c *console) statusCommand() *cobra.Command {
-	return &cobra.Command{
+	var wait time.Duration
+	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show a summary of the cluster and its problems",
 		Long: `Show the primary, the virtual IPs, the servers, and any problems that need an operator. Run this
@@ -89,13 +90,19 @@ whether a failover would work now, to which server, and whether it could lose co
 If the configuration has a clusters section, the output has the first line of each cluster after
 its name, and the exit status is the highest of all clusters. Use --cluster to see the details.
 
+With --wait, the command first waits until every member is present, every standby streams and there
+is no problem. If that takes too long, it names what is missing and fails.
+
 Exit status:
   0  the cluster is healthy, or pgproxy is repairing it without help
   1  writes fail, or a problem needs an operator
   2  the state is unknown, because the member is unreachable, has no majority or cannot serve`,
 		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := c.readReport(cmd.Context())
+			if wait < 0 {
+				return usage("--wait must not be negative")
+			}
+			s, err := c.awaitReport(cmd.Context(), wait)
 			if err != nil {
 				return unknownStatusError{err}
 			}
@@ -107,15 +114,21 @@ Exit status:
 			if err != nil {
 				return err
 			}
+			if cmd.Flags().Changed("wait") {
+				return waitVerdict(s, wait)
+			}
 			return s.verdict()
 		},
 	}
+	cmd.Flags().DurationVar(&wait, "wait", 0, "wait this long, such as 5m, for a complete cluster without problems")
+	return cmd
 }
 
 // report is the result of the status command: a clusterStatus or an overview.
 type report interface {
 	text(view) string
 	verdict() error // returns the error that determines the exit status
+	missing() error // returns the first reason why status --wait goes on waiting
 }
 
 func (c *console) readReport(ctx context.Context) (report, error) {
