@@ -42,9 +42,8 @@ Later hosts can join from this host's subnet and from those in --allow. They inh
 If "pgproxy status" notes that an earlier release has set up the cluster, run the command with
 --update on each host that has a server.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c.Stdin, c.Stdout = cmd.InOrStdin(), cmd.OutOrStdout()
 			if update {
-				return runUpdate(cmd, c.Dialog)
+				return runUpdate(cmd, &c.Dialog)
 			}
 			c.VIPs = slices.DeleteFunc(c.VIPs, func(address string) bool { return address == "" })
 			c.RolesSQL = setupSQL(c.MonitorUser) + replicationSQL(c.ReplicationUser)
@@ -65,14 +64,13 @@ If "pgproxy status" notes that an earlier release has set up the cluster, run th
 	flags.StringVar(&c.MonitorUser, "monitor-user", "pgproxy", "name of the new monitor role")
 	flags.StringVar(&c.ReplicationUser, "replication-user", "repl", "name of the new replication role")
 	c.Server.AddFlags(flags)
-	c.AddFlags(flags)
-	return cmd
+	return withDialog(cmd, &c.Dialog)
 }
 
 // runUpdate runs pgproxy init --update, which takes everything else from pgproxy.yaml.
-func runUpdate(cmd *cobra.Command, dialog setup.Dialog) (err error) {
+func runUpdate(cmd *cobra.Command, dialog *setup.Dialog) (err error) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
-		if !slices.Contains([]string{"update", "yes", "dry-run"}, f.Name) {
+		if !slices.Contains([]string{"update", "yes", "dry-run", "output"}, f.Name) {
 			err = usageError{fmt.Errorf("--%s cannot be combined with --update", f.Name)}
 		}
 	})

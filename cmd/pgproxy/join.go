@@ -1,8 +1,11 @@
 package main
 
 import (
+	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 
@@ -44,7 +47,7 @@ again. A host outside the subnet of a virtual IP never holds that address.`,
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			c.Member, c.Stdin, c.Stdout = args[0], cmd.InOrStdin(), cmd.OutOrStdout()
+			c.Member = args[0]
 			if c.Role.Name == "" {
 				host, _ := os.Hostname() // checkJoinFlags rejects an empty name.
 				c.Role.Name, _, _ = strings.Cut(host, ".")
@@ -52,11 +55,17 @@ again. A host outside the subnet of a virtual IP never holds that address.`,
 			if err := checkJoinFlags(&c, cmd.Flags().Changed); err != nil {
 				return usageError{err}
 			}
+			if c.Token == "-" {
+				var err error
+				if c.Token, err = readToken(c.Stdin); err != nil {
+					return err
+				}
+			}
 			return c.Run(cmd.Context())
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&c.Token, "token", "", "token from pgproxy init or pgproxy token")
+	f.StringVar(&c.Token, "token", "", "token from pgproxy init or pgproxy token, or - to read it from standard input")
 	f.StringVar(&c.Role.Name, "name", "", "name of this member and its server (default: the host name)")
 	f.StringVar(&c.Role.Address, "address", "", "IP address at which the other hosts reach this one (default: the address that leads to the cluster's servers)")
 	f.StringVar(&c.Role.Site, "site", "", "name of this host's data center; required if the cluster has sites")
@@ -66,8 +75,16 @@ again. A host outside the subnet of a virtual IP never holds that address.`,
 	f.IntVar(&c.Role.FailoverPriority, "failover-priority", 1, "preference for promotion; 0 means never automatically (backends[].failover_priority)")
 	f.BoolVar(&c.Role.Synchronous, "synchronous", true, "with --synchronous=false, the server is never a synchronous standby (backends[].synchronous)")
 	c.Server.AddFlags(f)
-	c.AddFlags(f)
-	return cmd
+	return withDialog(cmd, &c.Dialog)
+}
+
+// readToken returns the first line of stdin.
+func readToken(stdin io.Reader) (string, error) {
+	lines := bufio.NewScanner(stdin)
+	if !lines.Scan() {
+		return "", fmt.Errorf("read the token from standard input: %w", cmp.Or(lines.Err(), errors.New("it is empty")))
+	}
+	return lines.Text(), nil
 }
 
 func checkJoinFlags(c *setup.Join, given func(flag string) bool) error {
@@ -107,15 +124,11 @@ the host can join a cluster with a new token.
 
 To remove a host that is lost, run "pgproxy watchdog remove" on another one. If the host returns,
 run "pgproxy leave --local" on it.`,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			c.Stdin, c.Stdout = cmd.InOrStdin(), cmd.OutOrStdout()
-			return c.Run(cmd.Context())
-		},
+		RunE: func(cmd *cobra.Command, _ []string) error { return c.Run(cmd.Context()) },
 	}
 	cmd.Flags().BoolVar(&c.Local, "local", false, "change only this host, which the cluster has already removed or has never admitted")
 	cmd.Flags().BoolVar(&c.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
 	cmd.Flags().BoolVar(&c.AcceptDefects, "accept-defects", false, "proceed even if a server could not follow the primary or start again")
 	cmd.Flags().BoolVar(&c.LoseSlots, "lose-slots", false, "switch over even if protected logical slots have no ready copy on the new primary")
-	c.AddFlags(cmd.Flags())
-	return cmd
+	return withDialog(cmd, &c.Dialog)
 }

@@ -302,6 +302,9 @@ func (c *Init) printNext(ctx context.Context, host firstHost, cfg *configs.Confi
 	}
 	var commands string
 	missing := []string{"second", "third"}[min(max(len(members), 1), 3)-1:]
+	if c.Scripted { // A token is a secret. The script gets one from pgproxy token.
+		missing = nil
+	}
 	for _, which := range missing {
 		if err := Await(ctx, serviceTimeout, func(ctx context.Context) error {
 			token, err := local.JoinToken(ctx, 0)
@@ -318,7 +321,7 @@ func (c *Init) printNext(ctx context.Context, host firstHost, cfg *configs.Confi
 		entry, _, _ = strings.Cut(cfg.VIP[i].Address, "/")
 	}
 	_, port, _ := net.SplitHostPort(cfg.Listen.Address)
-	c.Printf("\nThe cluster is running. Clients connect to %s, port %s.\n", entry, port)
+	c.conclude("\nThe cluster is running. Clients connect to %s, port %s.\n", entry, port)
 	if len(members) > 1 {
 		c.Printf("Its members are %s. \"pgproxy status\" shows their state.\n", strings.Join(members, ", "))
 	}

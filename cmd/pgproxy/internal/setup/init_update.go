@@ -24,7 +24,7 @@ const beforeUpdate = ".before-update"
 // rules, the TLS, the block in pg_hba.conf and the systemd drop-ins that init sets up now.
 //
 // The lines of the earlier init are replaced last, because their absence ends the note in pgproxy status.
-type Update struct{ Dialog }
+type Update struct{ *Dialog }
 
 // Run updates this host, or continues an interrupted attempt.
 func (c *Update) Run(ctx context.Context) error {
@@ -39,7 +39,7 @@ func (c *Update) Run(ctx context.Context) error {
 		return err
 	}
 	if cfg.Agent == nil {
-		c.Printf("This host has no server, so there is nothing to update.\n")
+		c.conclude("This host has no server, so there is nothing to update.\n")
 		return nil
 	}
 	s, err := ConfiguredServer(ctx, cfg)
@@ -73,13 +73,13 @@ func (c *Update) Run(ctx context.Context) error {
 				return err
 			}
 		}
-		c.Printf("%s has no line of the earlier pgproxy init, so there is nothing to update.\n", a.file)
+		c.conclude("%s has no line of the earlier pgproxy init, so there is nothing to update.\n", a.file)
 		return nil
 	}
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err
 	}
-	c.Printf("\n%s is up to date. Run the same command on each other host that has a server.\n%s", cfg.Name, restart)
+	c.conclude("\n%s is up to date. Run the same command on each other host that has a server.\n%s", cfg.Name, restart)
 	return nil
 }
 

@@ -80,7 +80,6 @@ type joinProgress struct {
 	Delivered []string // the files from the cluster in ConfigDirectory, which pgproxy leave deletes
 	Adopted   bool     // the local server was a standby already, and needs no copy
 	InPlace   bool     // the copy goes directly into the empty directories
-	Survival  string   // result of survival
 	Prepared  bool     // all files have been written, so the data directory now belongs to the cluster
 }
 
@@ -103,6 +102,8 @@ type joining struct {
 	owner    Owner
 	files    delivery
 	warnings []string // shown in the plan, and again at the end
+	// syncNames is Needs.SyncNames if this run has made the plan. The standbys that it names may not be connected.
+	syncNames string
 }
 
 // Run adds this host to the cluster, or continues an interrupted attempt.
@@ -127,18 +128,20 @@ func (c *Join) Run(ctx context.Context) error {
 			return err
 		}
 	}
-	plan.Add(StartService(responds), Step{Title: "Become a member of the cluster", Do: j.enter})
+	plan.Add(StartService(responds), Step{Title: "Become a member of the cluster", Do: j.enter, Reached: j.isMember})
 	if j.progress.Adopted {
-		plan.Add(Step{Title: "Wait until the cluster uses the standby", Do: j.awaitStandby})
+		plan.Add(Step{Title: "Wait until the cluster uses the standby", Do: j.awaitStandby, Reached: hasData})
 	} else if !c.Role.Witness {
-		plan.Add(Step{Title: "Copy the primary, and wait until the new standby streams", Do: j.awaitStandby})
+		plan.Add(Step{Title: "Copy the primary, and wait until the new standby streams", Do: j.awaitStandby, Reached: hasData})
 	}
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err
 	}
-	c.Printf("\n%s has joined the cluster. To see the cluster, run: sudo pgproxy status\n", c.Role.Name)
-	if j.progress.Survival != "" {
-		c.Printf("%s\n", j.progress.Survival)
+	c.conclude("\n%s has joined the cluster. To see the cluster, run: sudo pgproxy status\n", c.Role.Name)
+	if p, err := j.currentCluster(ctx); err != nil {
+		c.Printf("Warning: cannot tell which losses the cluster survives: %v\n", err)
+	} else if text := survival(p, c.Role.Name, c.Role.Witness); text != "" {
+		c.Printf("%s\n", text)
 	}
 	for _, warning := range j.warnings {
 		c.Printf("%s\n", warning)
@@ -314,8 +317,9 @@ func (j *joining) preparation(ctx context.Context) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
-	if j.progress.Survival = survival(p, j.host.name, j.host.witness); j.progress.Survival != "" {
-		notes = append(notes, j.progress.Survival)
+	j.syncNames = p.Needs.SyncNames
+	if text := survival(p, j.host.name, j.host.witness); text != "" {
+		notes = append(notes, text)
 	}
 	plan := Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, j.host.siteNotes(p), notes, j.warnings), "\n")}
 	plan.Add(Step{Title: "Use the token to fetch the configuration and the secrets from " + p.Member, Do: j.claim})

@@ -79,24 +79,35 @@ func readOwnConfig(path string) (*configs.Config, error) {
 	return f.Config, planner.As(func() error { member.UseUpgradedPaths(f.Config); return nil })
 }
 
+// checkVote returns nil if the local member, which has the given name, is connected to its cluster and votes.
+func checkVote(ctx context.Context, name string) error {
+	local, err := LocalMember()
+	if err != nil {
+		return err
+	}
+	defer local.Close()
+	w, err := local.Watchdog(ctx)
+	if err == nil && !slices.ContainsFunc(w.Members, func(m pcp.Member) bool { return m.Name == name && isConnected(m) }) {
+		err = errors.New("this member has no vote")
+	}
+	return err
+}
+
+func (j *joining) isMember(ctx context.Context) bool { return checkVote(ctx, j.Role.Name) == nil }
+
+// hasData reports whether the configured data directory has files.
+func hasData(context.Context) bool {
+	cfg, err := readOwnConfig(ConfigFile)
+	return err == nil && cfg.Agent != nil && !isEmptyDirectory(cfg.Agent.DataDirectory)
+}
+
 // enter has the local member admitted, unless it already votes.
 func (j *joining) enter(ctx context.Context) error {
 	cfg, err := readOwnConfig(ConfigFile)
 	if err != nil {
 		return err
 	}
-	local, err := LocalMember()
-	if err != nil {
-		return err
-	}
-	defer local.Close()
-	votes := func(ctx context.Context) error {
-		w, err := local.Watchdog(ctx)
-		if err == nil && !slices.ContainsFunc(w.Members, func(m pcp.Member) bool { return m.Name == cfg.Name && isConnected(m) }) {
-			err = errors.New("this member has no vote")
-		}
-		return err
-	}
+	votes := func(ctx context.Context) error { return checkVote(ctx, cfg.Name) }
 	if votes(ctx) == nil {
 		return nil
 	}

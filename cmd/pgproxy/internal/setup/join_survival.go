@@ -1,12 +1,49 @@
 package setup
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
 	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
+
+// currentCluster asks the local member for the fields that survival reads. The token may have expired long ago.
+func (j *joining) currentCluster(ctx context.Context) (*invite.Preview, error) {
+	cfg, err := readOwnConfig(ConfigFile)
+	if err != nil {
+		return nil, err
+	}
+	rules, err := failoverInEffect(ConfigFile)
+	if err != nil {
+		return nil, err
+	}
+	local, err := LocalMember()
+	if err != nil {
+		return nil, err
+	}
+	defer local.Close()
+	status, err := local.Cluster(pcp.MainCluster).Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p := &invite.Preview{FailoverMode: string(rules.Mode), TwoHosts: cfg.Watchdog.TwoHosts, Strict: rules.Synchronous == "strict", Sites: map[string]string{}}
+	for _, m := range status.Watchdog.Members {
+		if p.Members = append(p.Members, invite.Member{Name: m.Name, Witness: m.Witness, State: m.State}); m.Site != "" {
+			p.Sites[m.Name] = m.Site
+		}
+	}
+	for _, n := range status.Nodes {
+		p.Backends = append(p.Backends, invite.Backend{Name: n.Name, Agent: n.Name}) // Init and join name a server after its member.
+	}
+	p.Needs.SyncNames = j.syncNames
+	if i := slices.IndexFunc(status.Nodes, isSynchronous); i >= 0 && rules.Rule() == nil {
+		p.Needs.SyncNames = status.Nodes[i].Name
+	}
+	return p, nil
+}
 
 // survival describes which loss of a host the cluster survives once the named host has joined, and at what price.
 func survival(p *invite.Preview, name string, witness bool) string {
@@ -32,7 +69,7 @@ func survival(p *invite.Preview, name string, witness bool) string {
 	case p.FailoverMode != "managed" || p.TwoHosts == "": // An earlier release does not send the value.
 		return ""
 	case p.Needs.SyncNames != "":
-		return "The primary has synchronous_standby_names = '" + p.Needs.SyncNames + "', so commits wait while a standby that it requires is lost.\n" +
+		return "The primary has its own synchronous_standby_names, so commits wait while a standby that it requires is lost.\n" +
 			"Set failover.synchronous: on to let pgproxy manage that setting."
 	case members > 2 && servers < 2:
 		return "The cluster has only one server, so the loss of its host stops writes."

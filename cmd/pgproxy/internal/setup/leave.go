@@ -61,7 +61,7 @@ func (c *Leave) Run(ctx context.Context) error {
 		path = leavingFile
 	case exists(ConfigFile):
 	case exists(ConfigFile + afterLeave):
-		c.Printf("This host has already left its cluster.\n")
+		c.conclude("This host has already left its cluster.\n")
 		return nil
 	default:
 		return fmt.Errorf("this host belongs to no cluster: %s does not exist", ConfigFile)
@@ -85,7 +85,7 @@ func (c *Leave) Run(ctx context.Context) error {
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err
 	}
-	c.Printf("\n%s has left the cluster. To join again, run pgproxy token on a member, and the command that it prints on this host.\n", l.cfg.Name)
+	c.conclude("\n%s has left the cluster. To join again, run pgproxy token on a member, and the command that it prints on this host.\n", l.cfg.Name)
 	return nil
 }
 

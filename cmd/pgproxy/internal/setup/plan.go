@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -18,7 +19,11 @@ type Step struct {
 	Title   string   // one line in the imperative
 	Details []string // further lines, which only the plan shows
 	Do      func(ctx context.Context) error
+	// Reached reports whether Do would change nothing. It is nil for a step that is planned only if it is needed.
+	Reached func(ctx context.Context) bool
 }
+
+func (s Step) isNeeded(ctx context.Context) bool { return s.Reached == nil || !s.Reached(ctx) }
 
 // A Plan is everything that a command is going to change.
 type Plan struct {
@@ -35,6 +40,24 @@ type Dialog struct {
 	Yes    bool
 	Stdin  io.Reader
 	Stdout io.Writer
+	// Scripted is true if a program reads Result, so that Stdout probably goes to a log.
+	Scripted bool
+	Result   Result
+}
+
+// Result is the outcome of a command that has succeeded. Its JSON has the same fields as that of the operator commands.
+type Result struct {
+	Done        string `json:"done"`
+	Changed     bool   `json:"changed"`
+	WouldChange bool   `json:"would_change,omitempty"` // only DryRun has prevented a change
+}
+
+// conclude prints the text that ends a command, and records its first sentence as the result.
+func (d *Dialog) conclude(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	d.Printf("%s", text)
+	sentence, _, _ := strings.Cut(strings.TrimSpace(text), ". ")
+	d.Result.Done = strings.TrimSuffix(sentence, ".")
 }
 
 // AddFlags defines --dry-run and --yes.
@@ -59,6 +82,7 @@ func (d *Dialog) Run(ctx context.Context, p Plan) error {
 	d.Printf("\n")
 	if d.DryRun {
 		d.Printf("This was a dry run. Nothing was changed.\n")
+		d.Result = Result{Done: "nothing was changed", WouldChange: slices.ContainsFunc(p.Steps, func(s Step) bool { return s.isNeeded(ctx) })}
 		return nil
 	}
 	if err := d.confirm(ctx); err != nil {
@@ -68,6 +92,7 @@ func (d *Dialog) Run(ctx context.Context, p Plan) error {
 		d.Printf("[%d/%d] %s\n", i+1, len(p.Steps), s.Title)
 		err := ctx.Err()
 		if err == nil {
+			d.Result.Changed = d.Result.Changed || s.isNeeded(ctx)
 			err = s.Do(ctx)
 		}
 		if err != nil {

@@ -22,7 +22,7 @@ func LocalMember() (*pcp.Client, error) {
 
 // StartService returns the step that enables and starts pgproxy.service, and waits until ready returns nil.
 func StartService(ready func(ctx context.Context, local *pcp.Client) error) Step {
-	return Step{Title: "Start the service pgproxy, now and at every boot", Do: func(ctx context.Context) error {
+	return Step{Title: "Start the service pgproxy, now and at every boot", Reached: serviceRuns, Do: func(ctx context.Context) error {
 		// The unit has no start timeout, so systemctl itself could wait forever.
 		if _, err := Systemctl(ctx, "enable", "--now", "--no-block", "pgproxy.service"); err != nil {
 			return err
@@ -37,4 +37,9 @@ func StartService(ready func(ctx context.Context, local *pcp.Client) error) Step
 		}
 		return nil
 	}}
+}
+
+// serviceRuns reports whether pgproxy.service is enabled and has been started.
+func serviceRuns(ctx context.Context) bool {
+	return unitProperty(ctx, "pgproxy.service", "UnitFileState") == "enabled" && unitProperty(ctx, "pgproxy.service", "ActiveState") == "active"
 }
