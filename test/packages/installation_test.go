@@ -122,6 +122,7 @@ func TestTenSteps(t *testing.T) {
 	deb, _ := newDeb(t)
 	c := bootThree(t, network(t), debian)
 	c.tenSteps(deb)
+	c.hosts["h2"].checkTLSAndReload()
 	c.losePrimary()
 }
 
