@@ -123,6 +123,7 @@ func testSharedCommands(t configTest, tokenFile string) {
 // rebuild, the loss of data_dir, and the death of the leader during a change.
 func TestSharedReachesEveryHost(tt *testing.T) {
 	pgtest.Long(tt)
+	tt.Parallel()
 	t := configTest{startRestartTest(tt, rig.Options{})}
 	h1, h2, h3 := t.in.Host("h1"), t.in.Host("h2"), t.in.Host("h3")
 	const libraries = "pg_stat_statements,auto_explain"
@@ -171,6 +172,7 @@ func TestSharedReachesEveryHost(tt *testing.T) {
 // a client error.
 func TestSharedFatalValues(tt *testing.T) {
 	pgtest.Long(tt)
+	tt.Parallel()
 	t := configTest{startRestartTest(tt, rig.Options{Sections: synchronousFailover("on")})}
 	h1 := t.in.Host("h1")
 	stop := t.clients(t.in.VIP, restartWrite, restartRead)
@@ -213,6 +215,7 @@ func TestSharedFatalValues(tt *testing.T) {
 // cannot apply the shared configuration admits no client.
 func TestSharedRulesFailClosed(tt *testing.T) {
 	pgtest.Long(tt)
+	tt.Parallel()
 	t := configTest{startRestartTest(tt, rig.Options{})}
 	h1, h2, h3 := t.in.Host("h1"), t.in.Host("h2"), t.in.Host("h3")
 	const rejected, closed = "pg_hba.conf rejects connection", "this member admits no client"

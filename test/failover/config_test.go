@@ -35,7 +35,7 @@ func (t configTest) await(h *rig.Host, command, text string) {
 	await.True(t, command+" on "+h.Name+" shows "+text, func() bool {
 		out, _ := h.PCP(t.Context(), strings.Fields(command)...)
 		return strings.Contains(out, text)
-	})
+	}, sparingly)
 }
 
 func (t configTest) must(err error) {

@@ -14,6 +14,7 @@ import (
 // only their own host, and that of h1 would let it create a cluster.
 func TestClusterIsFoundedAgain(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	in := startWithTimers(t.Context(), t, rig.Options{Servers: 2, OwnHostOnly: true, Watchdog: pairWatchdog, Sections: synchronousFailover("off")})
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
 	await.Until(p.t, "a table", func(ctx context.Context) error {

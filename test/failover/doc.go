@@ -6,6 +6,9 @@
 // on three hosts. `make test-all` adds the rare scenarios and a cluster of two hosts with a witness. `make
 // bench OF=failover` repeats the scenarios to measure how long they interrupt writes.
 //
+// Most tests wait more than they compute, and call t.Parallel. A test that loads the CPUs, changes the process, or
+// checks a time with little margin does not, and so runs alone.
+//
 // The tests need root to create network namespaces. A failed test prints the logs of all members and servers,
 // and the output of pgproxy-pcp.
 package failover

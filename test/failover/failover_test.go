@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -22,6 +23,10 @@ const startTimeout = 2 * time.Minute
 
 // reportLines is the number of lines that a failed test prints from each log.
 const reportLines = 80
+
+// sparingly paces a long wait whose check starts a process. At the default pace, such checks cost more CPU time than
+// the cluster itself.
+var sparingly = await.Every(200 * time.Millisecond)
 
 // programs holds the paths of the binaries, which are built once for all tests.
 var programs installation.Programs
@@ -51,8 +56,7 @@ func TestMain(m *testing.M) {
 // These settings make the cluster tolerate a slow test machine. All hosts share one machine, so they all
 // stall together. A stall of a second must not change the leader or expire a lease, and an operator must have
 // time to restart a server. As in the defaults, a lease lasts five heartbeats: an election can begin after
-// three, and a quarter of the lease may already have passed. The short tests with these settings mostly wait, so
-// they run in parallel.
+// three, and a quarter of the lease may already have passed.
 const (
 	steadyWatchdog = "heartbeat: 1s\nleader_lease: 1s\nlease: 5s\n"
 	steadyFailover = "failover: {restart_wait: 1m, start_wait: 5m}\n"
@@ -138,12 +142,44 @@ func TestThreeHosts(t *testing.T) {
 
 func TestRareFailures(t *testing.T) {
 	pgtest.Long(t)
-	runAll(t, rig.Options{Servers: 3}, func(s scenario.Scenario) bool { return s.Rare })
+	t.Parallel()
+	runAll(t, rig.Options{Servers: 3}, func(s scenario.Scenario) bool { return s.Rare && !overloads(s) && !suspends(s) })
+}
+
+// suspends selects about half of the rare scenarios, which would take too long on one cluster.
+func suspends(s scenario.Scenario) bool {
+	return s.Rare && (strings.HasPrefix(s.Name, "freeze-") || strings.HasPrefix(s.Name, "pause-"))
+}
+
+func TestSuspendedProcesses(t *testing.T) {
+	pgtest.Long(t)
+	t.Parallel()
+	runAll(t, rig.Options{Servers: 3}, suspends)
+}
+
+// overloads reports whether a scenario keeps all CPUs busy, so that no other cluster may run next to it.
+func overloads(s scenario.Scenario) bool { return s.Name == "overload" }
+
+func TestOverloadedPrimary(t *testing.T) {
+	pgtest.Long(t)
+	runAll(t, rig.Options{Servers: 3}, overloads)
 }
 
 func TestTwoHostsAndWitness(t *testing.T) {
 	pgtest.Long(t)
-	runAll(t, rig.Options{Servers: 2, Witness: true}, func(s scenario.Scenario) bool { return s.Servers < 3 })
+	t.Parallel()
+	runAll(t, rig.Options{Servers: 2, Witness: true}, func(s scenario.Scenario) bool { return s.Servers < 3 && !overloads(s) && !suspends(s) })
+}
+
+func TestTwoHostsSuspended(t *testing.T) {
+	pgtest.Long(t)
+	t.Parallel()
+	runAll(t, rig.Options{Servers: 2, Witness: true}, func(s scenario.Scenario) bool { return s.Servers < 3 && suspends(s) })
+}
+
+func TestTwoHostsOverloaded(t *testing.T) {
+	pgtest.Long(t)
+	runAll(t, rig.Options{Servers: 2, Witness: true}, overloads)
 }
 
 // runAll runs the scenarios that which selects. They share one cluster until one of them fails, because a

@@ -13,6 +13,7 @@ import (
 // TestPrimarysHostShutsDown stops the primary's member as the systemd unit does, with and without a shutdown.
 func TestPrimarysHostShutsDown(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	p, ctx := startPair(t, "on", ""), t.Context()
 	p.says(p.h1, "status", "note: an unplanned loss of h1 or h2 would stop writes")
 	p.must(p.h1.Exec(ctx, "ALTER SYSTEM SET wal_level = logical"))
@@ -76,6 +77,7 @@ func TestPrimarysHostShutsDown(t *testing.T) {
 // TestPartnerLosesDataDir restarts each member of a fenced pair with an empty data_dir.
 func TestPartnerLosesDataDir(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	power := newPowerSwitch(t)
 	p := startPair(t, "on", power.config())
 	for _, hosts := range [][2]*rig.Host{{p.h2, p.h1}, {p.h1, p.h2}} {

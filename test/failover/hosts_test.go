@@ -121,6 +121,7 @@ func (p *pair) remove(h *rig.Host, others ...*rig.Host) {
 // TestHostsDescribeThemselves grows and shrinks a cluster whose files each list only their own host.
 func TestHostsDescribeThemselves(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	in := startWithTimers(t.Context(), t, rig.Options{Servers: 4, OwnHostOnly: true, Watchdog: pairWatchdog, Sections: synchronousFailover("on")})
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
 	h3, h4 := in.Hosts[2], in.Hosts[3]
@@ -167,6 +168,7 @@ func TestHostsDescribeThemselves(t *testing.T) {
 // itself, and then removes it although the other files still list it.
 func TestHostJoinsCompleteFiles(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	in := startWithTimers(t.Context(), t, rig.Options{Watchdog: pairWatchdog, Sections: synchronousFailover("on")})
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
 	h3 := in.Hosts[2]
@@ -193,6 +195,7 @@ func TestHostJoinsCompleteFiles(t *testing.T) {
 // TestInvalidRuleIsReported adds a host while the primary ignores its pg_hba.conf, and then repairs that file.
 func TestInvalidRuleIsReported(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	in := startWithTimers(t.Context(), t, rig.Options{Servers: 2, OwnHostOnly: true, InitRules: true, Watchdog: pairWatchdog})
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
 	rewrite := func(change func(string) string) {
@@ -235,6 +238,7 @@ func TestInvalidRuleIsReported(t *testing.T) {
 // TestWitnessJoinsOnOtherNetwork adds a witness that lists only itself and cannot reach the leader's first address.
 func TestWitnessJoinsOnOtherNetwork(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	in := startWithTimers(t.Context(), t, rig.Options{Servers: 1, Witness: true, Networks: true, OwnHostOnly: true, Watchdog: pairWatchdog})
 	p, witness := &pair{Installation: in, t: t, h1: in.Hosts[0]}, in.Host("w1")
 	p.startNew(witness)

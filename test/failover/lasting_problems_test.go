@@ -45,6 +45,7 @@ func linkDisk(t *testing.T, h *rig.Host, name string, fill bool, flags uintptr) 
 // provokes them concurrently to save time. testProblems covers the others.
 func TestLastingProblems(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	ctx := t.Context()
 	dir, err := os.MkdirTemp("", "pgproxy-certificate-")
 	if err != nil {

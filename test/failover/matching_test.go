@@ -65,6 +65,7 @@ func (t *slotsTest) needLocale(primary *rig.Host, hosts ...*rig.Host) {
 // TestHostDoesNotMatch kills the primary while the standby whose host lacks a locale has the most WAL.
 func TestHostDoesNotMatch(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	t.Run("fetches", func(t *testing.T) { testHostDoesNotMatch(t, "off", true) })
 	t.Run("cannot fetch", func(t *testing.T) { testHostDoesNotMatch(t, "off", false) })
 	t.Run("synchronous standby cannot fetch", func(t *testing.T) { testHostDoesNotMatch(t, "on", false) })

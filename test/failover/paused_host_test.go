@@ -18,6 +18,7 @@ import (
 // cause no failover, whether or not that host is the leader. The loss of that host must cause one.
 func TestPausedHost(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	ctx := t.Context()
 	must := func(err error) {
 		t.Helper()

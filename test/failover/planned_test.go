@@ -26,6 +26,7 @@ func (t restartTest) command(host, line string, succeeds bool, wants ...string) 
 // TestRestartAndUnloggedTables checks that unlogged rows survive a restart in place, and that their loss is announced and recorded.
 func TestRestartAndUnloggedTables(tt *testing.T) {
 	pgtest.Long(tt)
+	tt.Parallel()
 	t := startRestartTest(tt, rig.Options{})
 	h1 := t.in.Host("h1")
 	if _, err := h1.QueryApp(t.Context(), `CREATE UNLOGGED TABLE "My carts" AS SELECT 1 n; CREATE UNLOGGED TABLE empty (n int PRIMARY KEY);
@@ -48,6 +49,7 @@ func TestRestartAndUnloggedTables(tt *testing.T) {
 // TestRestartHasOneOwner holds a restart in its first step with an open transaction on the standby.
 func TestRestartHasOneOwner(tt *testing.T) {
 	pgtest.Long(tt)
+	tt.Parallel()
 	t := startRestartTest(tt, rig.Options{})
 	h2 := t.in.Host("h2")
 	slept := make(chan error, 1)
@@ -79,6 +81,7 @@ func TestRestartHasOneOwner(tt *testing.T) {
 // TestRestartChecksFirst changes the replication role's password, which the running streams survive.
 func TestRestartChecksFirst(tt *testing.T) {
 	pgtest.Long(tt)
+	tt.Parallel()
 	t := startRestartTest(tt, rig.Options{})
 	sql := func(statement string) string {
 		t.Helper()

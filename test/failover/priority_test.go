@@ -16,6 +16,7 @@ import (
 // asynchronous primary. The other standby must be promoted, with those commits.
 func TestExcludedStandbyHasMostWAL(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*startTimeout)
 	defer cancel()
 	in := start(ctx, t, rig.Options{})

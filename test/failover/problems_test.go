@@ -144,7 +144,7 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 		}
 		bad := slices.ContainsFunc(all, func(p pcp.Problem) bool { return !p.Note })
 		return len(missing) == 0 && (code == 1) == bad
-	})
+	}, sparingly)
 	await.True(t, "the page says all of it", func() bool { // the page can be a second out of date
 		all, _ = currentProblems(ctx, t, h)
 		page := digits.ReplaceAllString(get(ctx, t, h, "/"), "0")
@@ -153,7 +153,13 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 			return !strings.Contains(page, digits.ReplaceAllString(text, "0"))
 		})
 	})
-	ready, metrics := get(ctx, t, h, "/readyz"), get(ctx, t, h, "/metrics")
+	var ready, metrics string
+	await.True(t, "the problems stay the same while /readyz and the metrics are read", func() bool {
+		before := all
+		ready, metrics = get(ctx, t, h, "/readyz"), get(ctx, t, h, "/metrics")
+		all, _ = currentProblems(ctx, t, h)
+		return slices.EqualFunc(before, all, func(a, b pcp.Problem) bool { return a.Kind == b.Kind && publicText(a) == publicText(b) })
+	})
 	out, err := h.PCP(ctx, "events", "-o", "json")
 	if err != nil {
 		t.Fatal(err)

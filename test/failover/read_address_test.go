@@ -22,6 +22,7 @@ import (
 // fail.
 func TestReadAddress(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*startTimeout)
 	defer cancel()
 	const address = "10.77.0.101"
@@ -84,6 +85,7 @@ var reportsFor = flag.Duration("reports", 0, "TestReports repeats its faults for
 // client must see no errors other than closed connections, and no data older than maxStaleness.
 func TestReports(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*startTimeout+*reportsFor)
 	defer cancel()
 	const address = "10.77.0.101"

@@ -33,6 +33,7 @@ type commandTest struct {
 // tests of the agent cover pgBackRest and the fallback.
 func TestRebuildCommand(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	in := start(t.Context(), t, rig.Options{Archive: true, Settings: map[string]string{"restore_command": gatedRestore}})
 	// The commands run on h2.
 	r := commandTest{restoreTest{t, in.Cluster, in.Host("h1"), in.Host("h2"), in.Host("h2")}, in.Host("h3")}

@@ -76,6 +76,7 @@ func (o *outside) log() string {
 // after a switchover or failover, unless they have received WAL that the new primary does not have.
 func TestReceiversOutside(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*startTimeout)
 	defer cancel()
 	const address = "10.77.0.102"
@@ -117,7 +118,7 @@ func TestReceiversOutside(t *testing.T) {
 			n, err := h.Query(ctx, `SELECT count(*) FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid
 				WHERE slot_name IN ('report', 'archive') AND write_lsn >= (SELECT pg_current_wal_flush_lsn())`)
 			return err == nil && n == "2"
-		})
+		}, sparingly)
 	}
 	copied := func(hosts ...string) {
 		t.Helper()
@@ -125,7 +126,7 @@ func TestReceiversOutside(t *testing.T) {
 			await.True(t, name+" has copies of the slots", func() bool {
 				n, err := in.Host(name).Query(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name IN ('report', 'archive')")
 				return err == nil && n == "2"
-			})
+			}, sparingly)
 		}
 	}
 	follow(in.Host("h1"))
@@ -165,7 +166,7 @@ func TestReceiversOutside(t *testing.T) {
 	await.True(t, "it receives", func() bool {
 		n, err := h.Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'bare' AND backend_start < now() - interval '8 s'")
 		return err == nil && n == "1" // 8 s lets every agent inspect the slots
-	})
+	}, sparingly)
 
 	// Cut the primary off from the other members, so that only the outside receivers get its next WAL.
 	for _, other := range in.Servers() {
@@ -197,7 +198,7 @@ func TestReceiversOutside(t *testing.T) {
 	await.True(t, "nothing is wrong any more", func() bool {
 		all, code := currentProblems(ctx, t, after)
 		return len(all) == 0 && code == 0
-	})
+	}, sparingly)
 	await.True(t, "the owner of a slot drops it", func() bool {
 		return after.Exec(ctx, "SELECT pg_terminate_backend(active_pid), pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = 'archive'") == nil
 	})

@@ -108,6 +108,7 @@ func testReloadOfAddresses(ctx context.Context, t *testing.T, in *installation.I
 // command that blocks keeps the address away, without ending the session.
 func TestResponseFromARemovedAddress(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	ctx := t.Context()
 	in := start(ctx, t, rig.Options{Servers: 1})
 	h := in.Hosts[0]

@@ -104,6 +104,7 @@ func underLoad(t *testing.T, in *installation.Installation, lengths []time.Durat
 // TestRestartEndsNoTransaction restarts members and moves the virtual IP while long transactions overlap.
 func TestRestartEndsNoTransaction(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	ctx := t.Context()
 	lengths := []time.Duration{6 * time.Second, 2500 * time.Millisecond}
 	const maxGap = 3 * time.Second // hold.drain, the move and a reconnection
@@ -150,6 +151,7 @@ func TestRestartEndsNoTransaction(t *testing.T) {
 // Short transactions must continue to commit for as long as it stays open.
 func TestStopServesDuringLongTransaction(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	for name, servers := range map[string]int{"three members": 3, "one member": 1} {
 		t.Run(name, func(t *testing.T) {
 			ctx := t.Context()

@@ -51,7 +51,7 @@ func (r restoreTest) shows(command, want string) {
 	await.True(r, command+" shows "+want, func() bool {
 		out, _ := r.w1.PCP(r.Context(), command, "-o", "json")
 		return strings.Contains(out, want)
-	})
+	}, sparingly)
 }
 
 func (r restoreTest) cutPower() {
@@ -117,6 +117,7 @@ func (r restoreTest) awaitRecorded(format string) {
 // TestRestoredPrimary checks that the standby replaces a restored primary, whichever program starts that.
 func TestRestoredPrimary(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	for _, starter := range []string{"agent", "host"} {
 		t.Run(starter, func(t *testing.T) {
 			r := newRestoreTest(t)
@@ -136,6 +137,7 @@ func TestRestoredPrimary(t *testing.T) {
 // any member runs.
 func TestRestoredPrimaryThatHasRun(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	r := newRestoreTest(t)
 	restore := r.snapshot(r.h1)
 	r.awaitRecorded(`"replicated":%s`)
@@ -157,6 +159,7 @@ func TestRestoredPrimaryThatHasRun(t *testing.T) {
 // TestAdoptRestoredPrimary keeps the restored data on purpose.
 func TestAdoptRestoredPrimary(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	r := newRestoreTest(t)
 	r.run("failover", "off")
 	r.snapshot(r.h1)()
@@ -173,6 +176,7 @@ func TestAdoptRestoredPrimary(t *testing.T) {
 // then returns as a new installation.
 func TestRestoredStandby(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	r := newRestoreTest(t)
 	restore := r.snapshot(r.h2)
 	r.awaitRecorded(`{"h2":%s}`)
@@ -200,5 +204,5 @@ func TestRestoredStandby(t *testing.T) {
 	r.shows("status", "replace it with pgproxy recover h1")
 	r.run("recover", "h1")
 	r.must(r.write("CREATE TABLE later ()"))
-	r.shows("history", "the old data of h1 is gone")
+	r.shows("history", "h1 came back without its old WAL")
 }

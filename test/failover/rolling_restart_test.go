@@ -153,6 +153,7 @@ func TestRestartLowersLimit(tt *testing.T) {
 
 func TestRestartSingleServer(tt *testing.T) {
 	pgtest.Long(tt)
+	tt.Parallel()
 	t := startRestartTest(tt, rig.Options{Servers: 1})
 	defer t.clients(t.in.VIP, restartWrite, restartRead)()
 	undo := t.edit("max_files_per_process = 900", t.in.Servers()...)
@@ -167,6 +168,7 @@ func TestRestartSingleServer(tt *testing.T) {
 // and use the virtual IP for reads.
 func TestRestartThreeServers(tt *testing.T) {
 	pgtest.Long(tt)
+	tt.Parallel()
 	const readAddress = "10.77.0.101"
 	t := startRestartTest(tt, rig.Options{Sections: synchronousFailover("strict"), VIPs: "  - {address: " + readAddress + "/24, interface: eth0, role: standby}\n"})
 	h2, h3 := t.in.Host("h2"), t.in.Host("h3")

@@ -31,6 +31,7 @@ func smallDisks(synchronous string) rig.Options {
 // TestAbsentStandbyFillsNoDisk loses the host of a standby, and writes more WAL than the other disks can hold.
 func TestAbsentStandbyFillsNoDisk(tt *testing.T) {
 	pgtest.Long(tt)
+	tt.Parallel()
 	t := startSlotsTest(tt, smallDisks("on"))
 	w := t.startLedger()
 	t.writeWithoutH3(func() { t.must(w.AwaitAcked(t.Context(), time.Now(), 15)) })
@@ -42,6 +43,7 @@ func TestAbsentStandbyFillsNoDisk(tt *testing.T) {
 // TestProtectedSlotsOnSmallDisks loses a holder of logical slots in the same way. The slots must stay protected by the
 // other standby.
 func TestProtectedSlotsOnSmallDisks(tt *testing.T) {
+	tt.Parallel()
 	t := startProtectedTest(tt, smallDisks("on, logical_slots: all"))
 	h1 := t.in.Host("h1")
 	t.startConsumers()

@@ -31,6 +31,7 @@ const missedRows = "SET enable_seqscan = off; SELECT count(*) FROM users u WHERE
 // TestOperatingSystemUpgrade follows "Upgrading the operating system" in docs/upgrades.md.
 func TestOperatingSystemUpgrade(tt *testing.T) {
 	pgtest.Long(tt)
+	tt.Parallel()
 	t := configTest{startRestartTest(tt, rig.Options{})}
 	ctx := t.Context()
 	h1, h2, h3 := t.in.Host("h1"), t.in.Host("h2"), t.in.Host("h3")

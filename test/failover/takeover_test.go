@@ -67,7 +67,7 @@ func (p *pair) says(h *rig.Host, verb string, texts ...string) {
 			}
 		}
 		return nil
-	})
+	}, sparingly)
 }
 
 // whole waits until both members vote, the standby is synchronous, and there is no problem.
@@ -135,6 +135,7 @@ func (p *pair) order(h *rig.Host, args ...string) {
 // TestTakeover loses the primary's host in strict mode. It then stops the standby's member in order, and splits the
 // cluster.
 func TestTakeover(t *testing.T) {
+	t.Parallel()
 	p := startPair(t, "strict", "")
 	p.refused(p.h2, "has a majority", "takeover", "--yes")
 	p.must(powerOff(p.h1))
@@ -183,6 +184,7 @@ func TestTakeover(t *testing.T) {
 // advice of its refusal. The primary's host stays on.
 func TestTakeoverComparesServers(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	in := startWithTimers(t.Context(), t, rig.Options{
 		Servers: 3, Watchdog: pairWatchdog, Sections: synchronousFailover("on"), Priority: map[string]int{"h3": 0}, // h2 is synchronous
 	})

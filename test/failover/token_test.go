@@ -17,6 +17,7 @@ import (
 // out of the logs and the events.
 func TestTokenWorksOnEveryMember(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	ctx := t.Context()
 	in := start(ctx, t, rig.Options{})
 	var token pcp.JoinToken

@@ -14,6 +14,7 @@ import (
 // TestPrimaryContinues loses the standby's host, and then the primary's.
 func TestPrimaryContinues(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	p := startPair(t, "on", "two_hosts: primary_continues\n")
 	p.must(powerOff(p.h2))
 	lost := time.Now()
@@ -35,6 +36,7 @@ func TestPrimaryContinues(t *testing.T) {
 // TestTwoHostsNeedsManagedMode checks that primary_continues has no effect if another tool manages the servers.
 func TestTwoHostsNeedsManagedMode(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	in := startWithTimers(t.Context(), t, rig.Options{Servers: 2, Watchdog: pairWatchdog + "two_hosts: primary_continues\n", Sections: "failover: {mode: external}\n"})
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
 	p.says(p.h1, "status", diagnosis.HostNeeded("h1", "h2"))
@@ -43,6 +45,7 @@ func TestTwoHostsNeedsManagedMode(t *testing.T) {
 // TestFence loses each host in turn, and then stops the primary's member in order.
 func TestFence(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	power := newPowerSwitch(t)
 	power.write("broken", "")
 	p := startPairWith(t, "on", power.config(), func(p *pair) {
