@@ -22,10 +22,16 @@ GOTEST  = $(TESTENV) $(TOOLS)/secondtry -vet=off -count=1 -p 3 -timeout 20m
 # LESS_GC saves CPU time.
 LESS_GC = GOGC=400
 # SUITES runs the suites, parts or stages of test/suites.yaml that follow it. LIST=1 only lists them, and FOR=20m begins
-# no suite that would end later. Only the command line can set these two.
+# no suite that would end later. SEED=7 repeats the draws of a run, and ALL=1 runs every value instead of a drawn one.
+# RESUME leaves out the suites that have passed with the same inputs, unless AGAIN=1 or a seed is given. Only the command
+# line can set these five.
 LIST    =
 FOR     =
-SUITES  = $(TESTENV) $(TOOLS)/suites $(if $(LIST),-list) $(FOR:%=-for %)
+SEED    =
+ALL     =
+AGAIN   =
+SUITES  = $(TESTENV) $(TOOLS)/suites $(if $(LIST),-list) $(FOR:%=-for %) $(SEED:%=-seed %) $(if $(ALL),-all)
+RESUME  = $(if $(AGAIN)$(SEED),,-resume)
 # TRIED lists the tests that missed a time limit and passed when they were repeated.
 TRIED   = if [ -s bin/second-try ]; then echo "these tests passed only at the second try and should be fixed:"; cat bin/second-try; fi
 
@@ -72,7 +78,7 @@ demo: build ## run three hosts with PostgreSQL and pgproxy on this machine
 runner:
 	@$(GOBUILD) -o $(TOOLS)/ ./test/suites ./test/secondtry
 
-suites: runner ## list the test suites with their usual durations
+suites: runner ## list the test suites, their usual durations, and which are outstanding
 	@$(SUITES) -list $(PART)
 
 check: lint runner ## run lint and the tests that need neither root nor an installation
@@ -110,9 +116,9 @@ test-changed: runner ## run the suites that test the differences from BASE=COMMI
 	@$(SUITES) -base '$(or $(BASE),$(error BASE is empty; name a commit))' $(or $(PART),commit ci release change search)
 	@$(TRIED)
 
-test-all: runner ## run the tests outside continuous integration (many hours), or some suites with PART=NAME
+test-all: runner ## run the outstanding suites outside continuous integration (hours), or those of PART=NAME; AGAIN=1 repeats them
 	@rm -f bin/second-try
-	@$(SUITES) $(or $(PART),release change search)
+	@$(SUITES) $(RESUME) $(or $(PART),release change search)
 	@$(TRIED)
 
 part-%: runner
@@ -123,7 +129,7 @@ parts: runner ## list the parts of test-all
 
 # A PART in the environment must not shorten the list.
 test-release: runner ## run the parts of test-all that every release must pass, without a second try
-	@$(SUITES) $(or $(if $(filter command,$(origin PART)),$(PART)),release)
+	@$(SUITES) $(RESUME) $(or $(if $(filter command,$(origin PART)),$(PART)),release)
 
 release-parts: runner ## list the parts of test-release
 	@$(SUITES) -parts release
@@ -159,7 +165,7 @@ test-versions: build runner ## run the failover tests on each PostgreSQL version
 # TestHostNeeds needs ICU, which conda-forge's builds of 14 and 16 lack.
 %/agent-tests:
 	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) -skip '^TestRebuildCommand$(if $(wildcard $*/../conda-meta),|^TestHostNeeds$$)' \
-		./failover/agent ./failover/agent/internal/commits ./failover/agent/internal/orphans ./failover/agent/internal/stream ./failover/agent/internal/synchronous $${COVER_TEST-}
+		./failover/agent ./failover/agent/internal/orphans ./failover/agent/internal/stream ./failover/agent/internal/synchronous $${COVER_TEST-}
 
 include test/needs.mk
 
@@ -180,6 +186,7 @@ $(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go $(wildcard tool
 #   OF=clients   what four client drivers see of failovers and switchovers; it needs root
 #   OF=patroni   pgproxy next to HAProxy while Patroni's leader fails: 15 minutes; it needs root
 #   OF=targets   the pause of commits during a restart, and the CPU time of idle clusters; it needs root
+#   OF=major     how long writes wait during major upgrades; it needs root
 OF ?= proxy
 bench.proxy    = scripts/install-deps.sh bench && go run ./bench -pgproxy bin/pgproxy
 bench.failover = scripts/install-deps.sh failover && go run ./test/failover/measure -bin bin
@@ -187,9 +194,10 @@ bench.clients  = scripts/install-deps.sh clients && go run ./test/clients/measur
 bench.patroni  = scripts/install-deps.sh patroni && go run ./test/patroni/measure -bin bin
 bench.targets  = scripts/install-deps.sh failover && $(TESTENV) PGPROXY_TEST_TIMED=1 go test -vet=off -count=1 -timeout 20m -p 1 -v \
 	./test/failover ./test/clusters -run '^TestRestartEndsNoTransaction$$|^TestFiftyIdleClusters$$'
+bench.major    = make part-major-times
 bench: export PGPROXY_TEST_LOOPS = 0
-bench: build ## run a benchmark: OF=proxy (the default), OF=failover, OF=clients, OF=patroni or OF=targets
-	$(or $(bench.$(OF)),$(error OF must be proxy, failover, clients, patroni or targets)) $(BENCH)
+bench: build ## run a benchmark: OF=proxy (the default), OF=failover, OF=clients, OF=patroni, OF=targets or OF=major
+	$(or $(bench.$(OF)),$(error OF must be proxy, failover, clients, patroni, targets or major)) $(BENCH)
 
 # CHAOS passes flags (CHAOS=-h lists them). docs/dev/testing.md has examples. It needs root.
 RUNCHAOS = $(COMPILE) go run ./test/failover/chaos -bin bin

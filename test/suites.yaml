@@ -8,15 +8,20 @@
 #          change   make test-all
 #          search   make test-all. These look for new bugs, so no change to the product selects them.
 #          subset   It only repeats some tests of another suite, for a target of its own.
+#          bench    make bench
 # takes    The usual duration on two CPUs, without downloads. Each run prints the actual one.
 # needs    Targets of the Makefile. Nearly all suites also need root.
 # folders  The packages and files that the suite tests. A change to them makes make test-changed run the whole suite.
 #          The suite's own tests, their rigs and the pages that they read need no entry.
+# uses     The packages whose tests or program a shell step starts. Without it, every file is an input of such a suite.
+# draw     Values of which each run takes one, or each with ALL=1. A step runs once for each, which it calls $DRAWN.
 # steps    test     packages for go test, with optional run, skip and further flags
 #          shell    a command instead. $RUN_SEED is new in each run, and the same for all its suites.
 #          env      variables
 #          with     short: leave out the long tests, and fix the seeds; race: use the race detector;
-#                   epoll: forbid io_uring; memory: keep the servers' files in memory
+#                   epoll: forbid io_uring; memory: keep the servers' files in memory;
+#                   parallel: run at the same time as the neighboring steps that have it too
+#          repeats  a suite that runs these tests too. A run that has that suite leaves the step out.
 #
 # In a list of paths, "x/..." includes everything below x, and "-x" is an exception. Where several suites share a
 # package, one of them runs all tests that the others do not select, so a new test needs no entry.
@@ -56,7 +61,8 @@ names:
     failover/agent failover/agent/internal/local failover/agent/internal/datadir scripts/postgres-version.sh
     scripts/debian-programs.sh
   links: watchdog/... internal/timing
-  chaos_rig: test/failover/... internal/testing/rig internal/testing/netlab internal/testing/ledger
+  chaos: test/failover/chaos
+  version_tests: failover/agent/... test/failover test/routing
 
   # Selections of tests.
   session_tests: proxy test/robustness test/transparency test/differential test/drivers test/routes
@@ -278,21 +284,23 @@ suites:
   - name: failover
     about: common and rare failures on three hosts
     stage: release
-    takes: 23m
+    takes: 8m
     needs: build deps-failover
     folders: $decisions $members $agent
     steps:
       - test: test/failover
         skip: $two_hosts|$maintenance|^TestCables|^TestUpgrade|^TestProtectedSlot|^TestSites
+        with: [memory]
+        flags: &clusters -parallel 5 # Each cluster uses about a quarter of a CPU.
 
   - name: maintenance
     about: an operator changes the configuration, adds a host or restarts one
     stage: release
-    takes: 8m
+    takes: 5m
     needs: build deps-failover
     folders: $decisions $agent cmd/pgproxy/internal/member configs pcp pcp/console internal/hbablock
     steps:
-      - {test: test/failover, run: $maintenance}
+      - {test: test/failover, run: $maintenance, with: [memory], flags: *clusters}
 
   - name: member-races
     about: failovers, a switchover, a rebuild, reloads and a stop, with the race detector in the members
@@ -307,18 +315,19 @@ suites:
   - name: two-hosts
     about: two hosts with a witness, a fence, primary_continues or a takeover
     stage: release
-    takes: 8m
+    takes: 4m
     needs: build deps-failover
     folders: $decisions $members
     steps:
-      - {test: test/failover, run: $two_hosts}
+      - {test: test/failover, run: $two_hosts, with: [memory], flags: *clusters}
 
   - name: upgrades
     about: members of earlier releases next to new ones
     stage: release
     takes: 9m
     needs: build deps-failover
-    folders: internal/cluster watchdog $chaos_rig
+    folders: internal/cluster watchdog
+    uses: $chaos
     steps:
       - {test: test/failover, run: ^TestUpgrade}
       - shell: make chaos CHAOS='-for 3m -seed 1 -clocks=false -upgrade'
@@ -351,10 +360,10 @@ suites:
     needs: build deps-test deps-failover packages-deps epoll-tool
     folders: proxy proxy/netpoll proxy/pool pcp/pgpool cmd/pgproxy/internal/member $disk
     steps:
-      - {test: test/clients, with: [short]}
-      - {test: test/clusters, run: TestManagedFailover}
-      - {test: test/drivers, with: [short, memory, epoll]}
-      - {test: test/storage, run: TestRealTakeover$}
+      - {test: test/clients, with: [short], repeats: clients}
+      - {test: test/clusters, run: TestManagedFailover, repeats: setups}
+      - {test: test/drivers, with: [short, memory, epoll], repeats: epoll-races}
+      - {test: test/storage, run: TestRealTakeover$, repeats: drbd}
 
   - name: short-versions
     about: short runs of the agent and of failovers on PostgreSQL 13 and 18
@@ -362,6 +371,7 @@ suites:
     takes: 5m
     needs: deps-test deps-failover other-versions
     folders: $agent $programs
+    uses: $version_tests
     steps:
       - shell: make test-versions QUICK=-short VERSIONS='$(OTHER_VERSIONS)'
         with: [memory]
@@ -370,7 +380,8 @@ suites:
     about: a few rounds of random faults, of drawn installations and of partial failures
     stage: release
     takes: 3m
-    folders: $decisions $members $agent $chaos_rig
+    folders: $decisions $members $agent
+    uses: $chaos
     steps:
       - {shell: make chaos CHAOS='-for 30s -seed 1 -clocks=false', with: [memory]}
       - {shell: make chaos CHAOS='-seed 1 -installation fence/own-files -faults host-lost@primary', with: [memory]}
@@ -396,8 +407,10 @@ suites:
     needs: build deps-test epoll-tool
     folders: $sockets
     steps:
-      - {test: $session_tests, with: [short, epoll]}
-      - {test: test/routing test/clients, with: [short, epoll], flags: -p 1}
+      - {test: $session_tests -test/robustness, with: [short, epoll], repeats: epoll-races}
+      - {test: test/routing, with: [short, epoll], repeats: epoll-races}
+      # With the race detector, the tests of robustness allow five times as much memory.
+      - {test: test/robustness test/clients, with: [short, epoll], flags: -p 1}
 
   - name: tuned
     part: variants
@@ -441,28 +454,30 @@ suites:
       - {test: test/failover, run: ^TestCables}
 
   - name: versions
-    about: the agent and failovers on PostgreSQL 13 and 18
+    about: the agent and failovers on PostgreSQL 13 or 18
     stage: change
-    takes: 20m
-    needs: deps-test deps-failover other-versions
+    takes: 10m
+    needs: deps-test deps-failover postgresql-13 postgresql-18
     folders: $programs
+    uses: $version_tests
+    draw: [13, 18]
     steps:
-      - shell: make test-versions VERSIONS='$(OTHER_VERSIONS)'
+      - shell: make test-versions VERSIONS=$PWD/bin/postgresql-$DRAWN/bin
 
   - name: more-versions
-    about: short runs on PostgreSQL 14, 16 and 19, and an upgrade to 19
+    about: short runs on PostgreSQL 14, 16 or 19, and an upgrade to 19
     stage: change
-    takes: 17m
+    takes: 9m
     needs: build deps-test deps-failover major-deps postgresql-14 postgresql-16 postgresql-19
     folders: $programs
+    uses: $version_tests
+    draw: [14, 16, 19]
     steps:
-      - shell: make test-versions QUICK=-short VERSIONS="$(echo "$PWD"/bin/postgresql-1[469]/bin)"
+      - shell: make test-versions QUICK=-short VERSIONS=$PWD/bin/postgresql-$DRAWN/bin
         with: [memory]
-      - {test: test/transparency, with: [short, memory], env: PGPROXY_POSTGRES=$PWD/bin/postgresql-14/bin}
-      - {test: test/transparency, with: [short, memory], env: PGPROXY_POSTGRES=$PWD/bin/postgresql-16/bin}
-      - {test: test/transparency, with: [short, memory], env: PGPROXY_POSTGRES=$PWD/bin/postgresql-19/bin}
+      - {test: test/transparency, with: [short, memory], env: PGPROXY_POSTGRES=$PWD/bin/postgresql-$DRAWN/bin}
       - {test: test/packages, run: ^TestMajorNewest}
-      # These tests need a new version. The first step has them too, but make test-changed cannot see that.
+      # These tests need a new version.
       - test: failover/agent test/routing
         run: ^Test(ConflictSlot|RepackSlot|FailoverSlots|TransactionTimeout|Postgres19)
         env: PGPROXY_POSTGRES=$PWD/bin/postgresql-19/bin
@@ -517,13 +532,21 @@ suites:
   - name: major
     about: major upgrades from PostgreSQL 13, 15 and 17 under systemd, with pgbench, psycopg and JDBC
     stage: change
-    takes: 20m
+    takes: 13m
     needs: build major-deps
     folders: $major
     steps:
       - test: test/packages
         run: ^TestMajor
-        skip: ^TestMajorNewest|^TestMajorInterrupted|^TestMajorLayouts|^TestMajorByHand
+        skip: ^TestMajorNewest|^TestMajorInterrupted|^TestMajorLayouts|^TestMajorByHand|^TestMajorPause$|^TestMajorLinkTime$/^2_GB$
+
+  - name: major-times
+    about: how long writes wait during major upgrades of up to 2 GB
+    stage: bench
+    takes: 10m
+    needs: build major-deps
+    steps:
+      - {test: test/packages, run: ^TestMajorPause$|^TestMajorLinkTime$}
 
   - name: major-layouts
     about: a major upgrade on each layout, and one by hand
@@ -601,7 +624,8 @@ suites:
     about: random faults with asynchronous replication, a day of work with an archive, a crowd, and silences
     stage: change
     takes: 20m
-    folders: $decisions $members failover/agent/internal/archive proxy/pool $chaos_rig
+    folders: $decisions $members failover/agent/internal/archive proxy/pool
+    uses: $chaos
     steps:
       - shell: make chaos CHAOS='-for 2m -seed 1 -clocks=false -async'
       - shell: make chaos CHAOS='-day -clocks=false -rounds 10 -seed 1'
@@ -611,7 +635,8 @@ suites:
     about: operations and crashes with slow checkpoints, replay and recovery
     stage: change
     takes: 20m
-    folders: failover $programs proxy/backend internal/testing/slowdisk test/failover/scenario/busy...
+    folders: failover $programs proxy/backend
+    uses: $chaos
     steps:
       - shell: make chaos CHAOS='-busy 3 -seed 1 -keep-going'
 
@@ -623,9 +648,10 @@ suites:
     folders: >-
       failover/agent/internal/logical failover/agent/slots... failover/decide_logical.go failover/internal/plan/logical.go
       internal/cluster/logical... pcp/slots.go
+    uses: $chaos
     steps:
-      - {test: test/failover, run: ^TestProtectedSlot, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-17/bin}
-      - {test: test/failover, run: ^TestProtectedSlot, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin}
+      - {test: test/failover, run: ^TestProtectedSlot, flags: -parallel 1, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-17/bin}
+      - {test: test/failover, run: ^TestProtectedSlot, flags: -parallel 1, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin}
       - shell: >-
           for installation in three/strict/subscriber-17 witness/on/subscriber-18; do
           make chaos CHAOS="-installation $installation -seed 1 -rounds 20

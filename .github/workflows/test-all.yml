@@ -36,4 +36,4 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - if: contains(fromJSON('["helm", "conversion", "more-versions", "restores", "site"]'), matrix.part) || startsWith(matrix.part, 'major') || endsWith(matrix.part, 'lives')
         uses: mamba-org/setup-micromamba@v2
-      - run: make test-all PART=${{ matrix.part }}
+      - run: make test-all ALL=1 PART=${{ matrix.part }}

@@ -47,7 +47,6 @@ type task struct {
 	ctx              context.Context
 	cancel           context.CancelFunc
 	progress         taskProgress
-	examined         Examined // result of ActionExamine
 }
 
 // runStep executes the step of t.
@@ -131,8 +130,6 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		return a.rewind(ctx, t, source)
 	case ActionRebuild:
 		return a.rebuild(ctx, t, source)
-	case ActionExamine:
-		return a.examine(ctx, t)
 	case ActionFence:
 		return a.fence(ctx)
 	case ActionCleanUp:

@@ -59,9 +59,8 @@ func (s *Snapshot) handled(b *cluster.Backend) bool {
 		return true
 	}
 	return s.step(b) != "" || slices.ContainsFunc(s.State.Problems, func(p cluster.Problem) bool {
-		return p.Backend == b.Name && slices.Contains([]cluster.ProblemKind{
-			cluster.ProblemRecoveryWaits, cluster.ProblemAgentLockedOut, cluster.ProblemNotAdopted, cluster.ProblemCommitsKept,
-		}, p.Kind)
+		return p.Backend == b.Name &&
+			(p.Kind == cluster.ProblemRecoveryWaits || p.Kind == cluster.ProblemAgentLockedOut || p.Kind == cluster.ProblemNotAdopted)
 	})
 }
 

@@ -15,6 +15,8 @@ import (
 type job struct {
 	suite
 	only map[*test]bool // If it is nil, the whole suite runs.
+	// companions has the other suites of the run. The job leaves out the steps that repeat one of them.
+	companions map[string]bool
 }
 
 // changedFiles returns the files that differ from the commit base, including new ones that git does not know.
@@ -35,9 +37,10 @@ func (t *tree) concerned(table []suite, base string, files []string) (jobs []job
 		members[s.Name], some[s.Name] = t.testsIn(s), map[*test]bool{}
 	}
 	for _, file := range files {
-		readers, tested := t.readers(base, file), false
+		changed := t.changedDeclarations(base, file)
+		readers, tested := t.readers(file, changed), false
 		for _, s := range table {
-			if s.tests(file, t.owner(file)) {
+			if s.tests(file, t.owner(file)) || t.programsUse(s, file, changed) {
 				whole[s.Name], tested = true, true
 			}
 			for test := range readers {
@@ -61,7 +64,7 @@ func (t *tree) concerned(table []suite, base string, files []string) (jobs []job
 		} else if only := some[s.Name]; len(only) > 0 {
 			share := s.Takes * time.Duration(len(only)) / time.Duration(len(members[s.Name]))
 			s.Takes = max(share, 10*time.Second).Round(10 * time.Second)
-			jobs = append(jobs, job{s, only})
+			jobs = append(jobs, job{suite: s, only: only})
 		}
 	}
 	slices.SortStableFunc(jobs, func(a, b job) int { return cmp.Compare(a.Takes, b.Takes) })
@@ -121,56 +124,87 @@ func (t *tree) shortens(s suite, test *test) bool {
 	if slices.ContainsFunc(s.Steps, func(step step) bool { return step.runs(test) && !step.has(modeShort) }) {
 		return false
 	}
-	return test.uses(t.packages[test.dir].declarations, func(d *declaration) bool {
-		return slices.Contains(d.mentions, ".Long") || slices.Contains(d.mentions, ".Short")
+	return slices.ContainsFunc(t.used(test), func(d *declaration) bool {
+		return isTestFile(d.file) && (slices.Contains(d.mentions, ".Long") || slices.Contains(d.mentions, ".Short"))
 	})
 }
 
 // readers returns the tests that a changed file concerns directly. For a file of the product, these are only the
 // tests of its own package: nearly all others import it, so the table's folders decide on them.
-func (t *tree) readers(base, file string) map[*test]bool {
+func (t *tree) readers(file string, changed []*declaration) map[*test]bool {
 	owner := t.owner(file)
 	switch {
 	case isPage(file):
-		// The tests of this package name pages only as examples.
-		return t.testsUsing(func(d *declaration) bool { return d.reads(file) && path.Dir(d.file) != "test/suites" })
+		return t.testsUsing(func(d *declaration) bool { return d.reads(file) })
 	case isTestFile(file) && t.moduleOf(owner) == ".": // Lint compiles the other tests, but not in a nested module.
-		return t.editedTests(base, file)
+		return t.editedTests(owner, changed)
+	case isRigSource(file) && t.moduleOf(owner) == ".":
+		return t.testsUsing(func(d *declaration) bool { return slices.Contains(changed, d) })
 	case support.match(owner):
-		users := t.users(owner)
-		return t.testsWhere(func(test *test) bool { return users[test.dir] })
+		return t.testsWhere(func(test *test) bool { return t.linkage(test.dir).dirs[owner] })
 	default:
 		return t.testsWhere(func(test *test) bool { return test.dir == owner })
 	}
 }
 
-// editedTests returns the tests that use a new or changed declaration of a test file.
-func (t *tree) editedTests(base, file string) map[*test]bool {
+// changedDeclarations returns the declarations of a test file or a rig that are new, or differ from the commit base.
+// If one is gone that needed no mention, all those of its package count as changed.
+func (t *tree) changedDeclarations(base, file string) (changed []*declaration) {
+	p := t.packages[path.Dir(file)]
+	if p == nil || !isTestFile(file) && !isRigSource(file) {
+		return nil
+	}
 	source, _ := output("git", "show", base+":"+file) // A new file has no earlier version.
 	before, _ := declarationsOf(file, source)
-	tests := map[*test]bool{}
-	p := t.packages[path.Dir(file)]
-	if p == nil {
-		return tests
+	now := p.rig
+	if isTestFile(file) {
+		now = p.declarations
 	}
-	for _, d := range p.declarations {
-		same := func(old *declaration) bool { return old.text == d.text && reflect.DeepEqual(old.build, d.build) }
-		if d.file != file || slices.ContainsFunc(before, same) {
-			continue
+	for _, old := range before {
+		successor := func(d *declaration) bool { return d.names[0] == old.names[0] && d.receiver == old.receiver }
+		if t.implicit(old) && !slices.ContainsFunc(now, successor) {
+			return now
 		}
+	}
+	for _, d := range now {
+		if d.file == file && !slices.ContainsFunc(before, d.equal) {
+			changed = append(changed, d)
+		}
+	}
+	return changed
+}
+
+// editedTests returns the tests that use one of the changed declarations in the test files of dir.
+func (t *tree) editedTests(dir string, changed []*declaration) map[*test]bool {
+	tests := map[*test]bool{}
+	for _, d := range changed {
 		users := t.testsUsing(func(other *declaration) bool { return other == d })
 		if len(users) == 0 { // The names do not show every use, such as one through export_test.go.
-			users = t.testsWhere(func(test *test) bool { return test.dir == path.Dir(file) })
+			users = t.testsWhere(func(test *test) bool { return test.dir == dir })
 		}
 		maps.Copy(tests, users)
 	}
 	return tests
 }
 
-func (t *tree) testsUsing(wanted func(*declaration) bool) map[*test]bool {
-	has := map[string]bool{}
-	for dir, p := range t.packages {
-		has[dir] = slices.ContainsFunc(p.declarations, wanted)
+// programsUse reports whether a program that the suite starts uses a changed declaration or another file of a rig.
+func (t *tree) programsUse(s suite, file string, changed []*declaration) bool {
+	if isTestFile(file) || isPage(file) || !support.match(t.owner(file)) {
+		return false
 	}
-	return t.testsWhere(func(test *test) bool { return has[test.dir] && test.uses(t.packages[test.dir].declarations, wanted) })
+	for dir := range t.packages {
+		if !s.Uses.match(dir) {
+			continue
+		}
+		l := t.linkage(dir)
+		reached := l.reach(dir + ".main")
+		if !slices.ContainsFunc(reached, func(d *declaration) bool { return d.names[0] == dir+".main" }) {
+			continue
+		}
+		isChanged := func(d *declaration) bool { return slices.Contains(changed, d) }
+		if slices.ContainsFunc(reached, isChanged) || !isRigSource(file) && l.dirs[t.owner(file)] {
+			return true
+		}
+	}
+	return false
 }

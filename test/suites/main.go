@@ -4,7 +4,7 @@
 //	suites [flags] [NAME...]
 //
 // A NAME is a suite, a part or a stage. Without one, the command considers all suites. It exits with 0 only if each
-// selected suite has run and passed.
+// selected suite has passed. It records each pass in the user's cache.
 package main
 
 import (
@@ -17,6 +17,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
 type options struct {
@@ -24,6 +26,8 @@ type options struct {
 	limit              time.Duration
 	list, parts, needs bool
 	cover, keep        bool
+	resume, allDraws   bool
+	seed               int64
 	names              []string
 }
 
@@ -36,6 +40,9 @@ func main() {
 	flag.BoolVar(&o.needs, "needs", false, "print only the make targets that they need")
 	flag.BoolVar(&o.cover, "cover", false, "measure coverage into "+coverDir)
 	flag.BoolVar(&o.keep, "keep", false, "with -cover, add to the profiles of an earlier run on the same source")
+	flag.BoolVar(&o.resume, "resume", false, "leave out the suites that have passed with the same inputs")
+	flag.BoolVar(&o.allDraws, "all", false, "run each value of a suite's draw instead of one")
+	flag.Int64Var(&o.seed, "seed", time.Now().Unix(), "the seed of all draws")
 	flag.Parse()
 	o.names = flag.Args()
 	if err := run(o, os.Stdout); err != nil {
@@ -69,11 +76,14 @@ func run(o options, out io.Writer) error {
 	if err != nil {
 		return err
 	}
+	r := &runner{
+		tree: t, out: out, limit: o.limit, seed: o.seed, allDraws: o.allDraws, resume: o.resume,
+		shell: runInShell, lock: suitelock.Acquire,
+	}
 	if o.list || len(jobs) == 0 {
-		printJobs(out, jobs)
+		r.list(jobs)
 		return nil
 	}
-	r := &runner{tree: t, out: out, limit: o.limit, shell: runInShell}
 	if !o.cover {
 		return r.run(jobs)
 	}
@@ -86,8 +96,9 @@ func run(o options, out io.Writer) error {
 // jobs returns what tests the differences from the commit base, or all suites if base is empty.
 func (t *tree) jobs(suites []suite, base string, out io.Writer) (jobs []job, err error) {
 	if base == "" {
+		companions := map[string]bool{}
 		for _, s := range suites {
-			jobs = append(jobs, job{suite: s})
+			jobs, companions[s.Name] = append(jobs, job{suite: s, companions: companions}), true
 		}
 		return jobs, nil
 	}
@@ -115,13 +126,23 @@ func printWords(out io.Writer, suites []suite, column func(suite) string) {
 	}
 }
 
-func printJobs(out io.Writer, jobs []job) {
-	var total time.Duration
+// list prints the jobs, and whether each has passed with its present inputs.
+func (r *runner) list(jobs []job) {
+	var total, open time.Duration
+	outstanding := 0
 	for _, j := range jobs {
-		fmt.Fprintf(out, "%-20s %-8s %6s  %s\n", j.Name, j.Stage, brief(j.Takes), j.description())
+		state := "outstanding"
+		if len(j.steps()) == 0 {
+			state, j.Takes = "repeats others", 0
+		} else if p := r.passed(j, r.digest(j)); p != nil {
+			state = "passed: " + p.String()
+		} else {
+			outstanding, open = outstanding+1, open+j.Takes
+		}
+		fmt.Fprintf(r.out, "%-16s %-8s %6s  %-27s %s\n", j.Name, j.Stage, brief(j.Takes), state, j.description())
 		total += j.Takes
 	}
-	fmt.Fprintf(out, "suites: %d, usually %s\n", len(jobs), brief(total))
+	fmt.Fprintf(r.out, "suites: %d, usually %s; outstanding: %d, usually %s\n", len(jobs), brief(total), outstanding, brief(open))
 }
 
 func (j job) description() string {

@@ -1,47 +1,78 @@
 package main
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"syscall"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/shellquote"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 )
 
 // A runner runs jobs one after the other.
 type runner struct {
-	tree  *tree
-	out   io.Writer
-	limit time.Duration // If it is positive, no job begins that would usually end later.
-	cover *coverage     // nil unless coverage is measured
+	tree   *tree
+	edited *tree // the tree after the latest job, or nil
+	out    io.Writer
+	limit  time.Duration // If it is positive, no job begins that would usually end later.
+	cover  *coverage     // nil unless coverage is measured
+	seed   int64         // All suites of a run, and a second try, draw from the same seed.
+
+	allDraws bool // A suite with draw runs each of its values.
+	resume   bool // A suite that has passed with the same inputs does not run.
+
 	// shell runs a command line with additional environment variables.
-	shell func(line string, env []string) error
+	shell func(line string, env []string, out *os.File) error
+	// lock takes the suite lock.
+	lock func(context.Context) (release func(), err error)
 }
 
-// run runs the jobs, also after a failure, and prints their results. It fails unless all have run and passed.
+// run runs the jobs, also after a failure, and prints their results. It fails unless all have passed.
 func (r *runner) run(jobs []job) error {
 	var results, failed, left []string
+	note := func(j job, result, details string) {
+		results = append(results, fmt.Sprintf("%-7s %-20s %s", result, j.Name, details))
+	}
 	start := time.Now()
 	for _, j := range jobs {
+		usually := "usually " + brief(j.Takes)
+		if len(j.steps()) == 0 {
+			note(j, "skipped", "it only repeats other suites of this run")
+			continue
+		}
+		digest := r.digest(j)
+		if p := r.passed(j, digest); p != nil && r.resume {
+			note(j, "earlier", fmt.Sprintf("%s, passed on %s with the same inputs; AGAIN=1 repeats it", p, p.At.Format(time.DateTime)))
+			continue
+		}
 		if r.limit > 0 && time.Since(start)+j.Takes > r.limit {
 			left = append(left, j.Name)
-			results = append(results, fmt.Sprintf("left    %-20s usually %s", j.Name, brief(j.Takes)))
+			note(j, "left", usually)
 			continue
 		}
 		fmt.Fprintf(r.out, "=== %s: %s\n", j.Name, j.description())
-		began, result := time.Now(), "passed"
-		if err := r.runJob(j, start); err != nil {
+		p, used, result := r.extent(j), childrensCPU(), "passed"
+		p.At = time.Now()
+		err := r.runJob(j)
+		p.Wall, p.CPU = time.Since(p.At), childrensCPU()-used
+		if err != nil {
 			fmt.Fprintf(r.out, "%s failed: %v\n", j.Name, err)
 			failed, result = append(failed, j.Name), "FAILED"
 		}
-		results = append(results, fmt.Sprintf("%s  %-20s %s, usually %s", result, j.Name, brief(time.Since(began)), brief(j.Takes)))
+		if err := r.record(j, digest, p, err == nil); err != nil {
+			fmt.Fprintf(r.out, "the result of %s is not recorded: %v\n", j.Name, err)
+		}
+		note(j, result, fmt.Sprintf("%s, %s", &p, usually))
 	}
 	fmt.Fprintln(r.out, strings.Join(results, "\n"))
 	if open := append(failed, left...); len(open) > 0 {
@@ -50,9 +81,58 @@ func (r *runner) run(jobs []job) error {
 	return nil
 }
 
-func (r *runner) runJob(j job, start time.Time) (err error) {
-	// All suites of a run, and a second try, draw from the same seed.
-	env := []string{"RUN_SEED=" + strconv.FormatInt(start.Unix(), 10)}
+// digest returns that of the job's inputs, or "" if its result says nothing about the whole suite.
+func (r *runner) digest(j job) string {
+	if j.only != nil || r.cover != nil {
+		return ""
+	}
+	return cmp.Or(r.edited, r.tree).digest(j.suite)
+}
+
+// extent returns a pass that says how much of its suite the job runs.
+func (r *runner) extent(j job) pass {
+	return pass{OneDraw: len(r.drawn(j)) < len(j.Draw), Shortened: len(j.steps()) < len(j.Steps)}
+}
+
+// passed returns the record that makes the job unnecessary, or nil.
+func (r *runner) passed(j job, digest string) *pass {
+	if p := readPass(j.Name, digest); p != nil && p.covers(r.extent(j)) {
+		return p
+	}
+	return nil
+}
+
+// record stores a pass, or removes an earlier one after a failure. It reads the tree again, because a run lasts
+// long enough for edits.
+func (r *runner) record(j job, digest string, p pass, passed bool) error {
+	if digest == "" {
+		return nil
+	}
+	var err error
+	r.edited, err = readTree()
+	switch earlier := readPass(j.Name, digest); {
+	case !passed:
+		return removePass(j.Name, digest)
+	case err != nil:
+		return err
+	case r.digest(j) != digest:
+		return errors.New("its inputs have changed while it ran")
+	case earlier != nil && !p.covers(*earlier):
+		return nil
+	default:
+		return writePass(j.Name, digest, p)
+	}
+}
+
+// childrensCPU returns the CPU time of all descendants that have been waited for.
+func childrensCPU() time.Duration {
+	var usage syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_CHILDREN, &usage) // The arguments are valid.
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+func (r *runner) runJob(j job) (err error) {
+	env := []string{"RUN_SEED=" + strconv.FormatInt(r.seed, 10)}
 	if j.Stage == stageRelease {
 		env = append(env, late.OneTryVariable+"=1")
 	}
@@ -60,118 +140,62 @@ func (r *runner) runJob(j job, start time.Time) (err error) {
 		env = append(env, r.cover.environment()...)
 		defer func() { err = errors.Join(err, r.cover.collect(j.Name)) }()
 	}
-	for _, line := range r.commands(j) {
-		if err := r.shell(line, env); err != nil {
+	for _, s := range j.Steps {
+		if j.companions[s.Repeats] {
+			fmt.Fprintf(r.out, "leaving out %s, which %s runs too\n", cmp.Or(string(s.Test), s.Shell), s.Repeats)
+		}
+	}
+	if r.extent(j).OneDraw {
+		fmt.Fprintf(r.out, "SEED=%d draws %s from %s; ALL=1 runs each\n", r.seed, r.drawn(j)[0], strings.Join(j.Draw, ", "))
+	}
+	for _, group := range r.commands(j) {
+		if err := r.runGroup(group, env); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// commands returns the command lines of a job.
-func (r *runner) commands(j job) (lines []string) {
-	if j.Needs != "" {
-		lines = append(lines, "make -s -j1 "+j.Needs)
+// runGroup runs command lines at the same time, and prints the output of each in one piece.
+func (r *runner) runGroup(lines, env []string) error {
+	if len(lines) == 1 {
+		return r.shell(lines[0], env, os.Stdout)
 	}
-	if r.cover != nil { // One run of the binary records all statements, including those that no test links.
-		lines = append(lines, "make -s build; bin/pgproxy version")
+	release, err := r.lock(context.Background()) // The descendants of the holder do not wait for each other.
+	if err != nil {
+		return err
 	}
-	for _, s := range j.Steps {
-		var command []string
-		if s.Shell == "" {
-			command = r.goTest(s, j.only)
-		} else if j.only == nil {
-			command = []string{s.Shell}
-		}
-		if command == nil {
-			continue
-		}
-		words := []string{s.Env}
-		if s.has(modeMemory) {
-			words = append(words, `TMPDIR="$(scripts/temporary-directory.sh)"`)
-		}
-		words = slices.DeleteFunc(append(words, command...), func(word string) bool { return word == "" })
-		lines = append(lines, strings.Join(words, " "))
+	defer release()
+	fmt.Fprintf(r.out, "%d commands run side by side, and each prints its output when it ends\n", len(lines))
+	var running sync.WaitGroup
+	var printing sync.Mutex
+	errs := make([]error, len(lines))
+	for i, line := range lines {
+		running.Go(func() {
+			// A pipe would stay open if a failed test left a server behind.
+			log, err := os.CreateTemp("", "pgproxy-suites-")
+			if errs[i] = err; err != nil {
+				return
+			}
+			defer log.Close()
+			if err := errors.Join(os.Remove(log.Name()), r.shell(line, env, log)); err != nil {
+				errs[i] = fmt.Errorf("%s: %w", line, err)
+			}
+			printing.Lock()
+			defer printing.Unlock()
+			_, err = io.Copy(r.out, io.NewSectionReader(log, 0, math.MaxInt64))
+			errs[i] = errors.Join(errs[i], err)
+		})
 	}
-	return lines
+	running.Wait()
+	return errors.Join(errs...)
 }
 
-// goTest returns the words of the command that runs the tests of a step, or nil if only has none of them.
-func (r *runner) goTest(s step, only map[*test]bool) []string {
-	dirs, run := r.tree.selection(s, only)
-	if len(dirs) == 0 {
-		return nil
-	}
-	// -count=1: cached results would ignore a change to the binary that the tests start. -vet=off: make lint runs
-	// vet. -p 3: many tests spend their time waiting.
-	var env []string
-	flags := []string{"-vet=off -count=1 -p 3 -timeout 40m"}
-	if s.has(modeShort) {
-		env, flags = append(env, "RAPID_SEED=1"), append(flags, "-short -timeout 20m")
-	}
-	if s.has(modeRace) && r.cover == nil {
-		// The detector needs cgo, and by default sleeps for a second at each exit. The tests build a pgproxy that has it.
-		env, flags = append(env, "CGO_ENABLED=1 PGPROXY_TEST_BINARY= GORACE=atexit_sleep_ms=0"), append(flags, "-race -p 2")
-	}
-	if s.has(modeEpoll) {
-		flags = append(flags, `-exec "$PWD/bin/tools/epoll"`)
-	}
-	if run != "" {
-		flags = append(flags, "-run", shellquote.Word(run))
-	}
-	if s.Skip != "" {
-		flags = append(flags, "-skip", shellquote.Word(s.Skip))
-	}
-	program, module := "bin/tools/secondtry", r.tree.moduleOf(dirs[0])
-	if module != "." {
-		program = "go -C " + module + " test"
-	}
-	for _, dir := range dirs {
-		flags = append(flags, "."+strings.TrimPrefix("/"+dir, "/"+module))
-	}
-	if r.cover != nil && module == "." {
-		flags = append(flags, "$COVER_TEST")
-	}
-	return slices.Concat(env, []string{program}, flags, []string{s.Flags})
-}
-
-// selection returns the packages of a step in the order of its patterns, and the value of -run. Unless only is nil,
-// they select just those tests.
-func (t *tree) selection(s step, only map[*test]bool) (dirs []string, run string) {
-	var names []string
-	partial := map[string]bool{}
-	for _, test := range t.tests {
-		switch {
-		case !s.Test.match(test.dir):
-		case only == nil: // go test lists the long tests that it leaves out.
-			dirs = append(dirs, test.dir)
-		case !s.runs(test):
-		case only[test]:
-			dirs, names = append(dirs, test.dir), append(names, test.name)
-		default:
-			partial[test.dir] = true
-		}
-	}
-	dirs = slices.Compact(dirs)
-	position := func(dir string) int {
-		return slices.IndexFunc(strings.Fields(string(s.Test)), func(p string) bool { return patterns(p).match(dir) })
-	}
-	slices.SortStableFunc(dirs, func(a, b string) int { return position(a) - position(b) })
-	if !slices.ContainsFunc(dirs, func(dir string) bool { return partial[dir] }) {
-		return dirs, s.Run
-	}
-	run = "^(" + strings.Join(names, "|") + ")$"
-	if _, subtests, ok := strings.Cut(s.Run, "/"); ok {
-		run += "/" + subtests
-	}
-	return dirs, run
-}
-
-func runInShell(line string, env []string) error {
-	fmt.Printf("%.400s\n", line)
+func runInShell(line string, env []string, out *os.File) error {
+	fmt.Fprintf(out, "%.400s\n", line)
 	cmd := exec.Command("sh", "-ec", line)
 	// A make in the command must not expect the job server of the make that has started this process.
 	cmd.Env = slices.Concat(os.Environ(), []string{"MAKEFLAGS=--no-print-directory"}, env)
-	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	cmd.Stdout, cmd.Stderr = out, out
 	return cmd.Run()
 }

@@ -1,8 +1,11 @@
 package main
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"io"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -17,9 +20,11 @@ func shellJob(name string, s stage, takes time.Duration) job {
 }
 
 func TestRunNamesFailedAndLeftSuites(t *testing.T) {
+	example(t)
+	_, tree := read(t)
 	synctest.Test(t, func(t *testing.T) {
 		var ran []string
-		r := &runner{out: io.Discard, limit: 10 * time.Minute, shell: func(line string, _ []string) error {
+		r := &runner{tree: tree, out: io.Discard, limit: 10 * time.Minute, shell: func(line string, _ []string, _ *os.File) error {
 			ran = append(ran, line)
 			<-time.After(4 * time.Minute)
 			if line == "a" {
@@ -38,9 +43,11 @@ func TestRunNamesFailedAndLeftSuites(t *testing.T) {
 }
 
 func TestReleaseGetsNoSecondTry(t *testing.T) {
+	example(t)
+	_, tree := read(t)
 	for _, s := range stages {
 		t.Setenv(late.OneTryVariable, "")
-		r := &runner{out: io.Discard, shell: func(_ string, env []string) error {
+		r := &runner{tree: tree, out: io.Discard, shell: func(_ string, env []string, _ *os.File) error {
 			for _, entry := range env {
 				name, value, _ := strings.Cut(entry, "=")
 				t.Setenv(name, value)
@@ -53,6 +60,51 @@ func TestReleaseGetsNoSecondTry(t *testing.T) {
 		if got, want := late.MayRepeat(&late.Error{Err: errors.New("rule 4")}), s != stageRelease; got != want {
 			t.Errorf("in the stage %s, MayRepeat = %t, want %t", s, got, want)
 		}
+	}
+}
+
+func TestParallelSteps(t *testing.T) {
+	example(t)
+	_, tree := read(t)
+	j, parallel := shellJob("first", stageCI, time.Minute), []mode{modeParallel}
+	j.Steps = append(j.Steps, step{Shell: "a", With: parallel}, step{Shell: "b", With: parallel}, step{Shell: "last"})
+	for failing, want := range map[string]time.Duration{"": 3 * time.Minute, "b": 2 * time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			var out strings.Builder
+			locked := false
+			r := &runner{tree: tree, out: &out}
+			r.lock = func(context.Context) (func(), error) { locked = true; return func() { locked = false }, nil }
+			r.shell = func(line string, _ []string, log *os.File) error {
+				if <-time.After(time.Minute); locked {
+					fmt.Fprintln(log, line, "has the lock")
+				}
+				if line == failing {
+					return errors.New("exit status 1")
+				}
+				return nil
+			}
+			began := time.Now()
+			if err := r.run([]job{j}); (err != nil) != (failing != "") || time.Since(began) != want {
+				t.Errorf("if %q fails, run() = %v after %v, want %v", failing, err, time.Since(began), want)
+			}
+			if got := out.String(); !strings.Contains(got, "a has the lock") || !strings.Contains(got, "b has the lock") || locked {
+				t.Errorf("the lock is held: %t, and the output is %q; want it to be held during a and b", locked, got)
+			}
+		})
+	}
+}
+
+func TestSeedsDrawEveryValue(t *testing.T) {
+	j := job{suite: suite{Draw: []string{"13", "18"}, Steps: []step{{Shell: "test $DRAWN"}, {Shell: "once"}}}}
+	seen := map[string]bool{}
+	for seed := range int64(20) {
+		seen[fmt.Sprint((&runner{seed: seed}).commands(j))] = true
+	}
+	if len(seen) != 2 || !seen["[[test 13] [once]]"] || !seen["[[test 18] [once]]"] {
+		t.Errorf("20 seeds run %v, want one version each, and both in all", seen)
+	}
+	if got, want := fmt.Sprint((&runner{allDraws: true}).commands(j)), "[[test 13] [test 18] [once]]"; got != want {
+		t.Errorf("with all draws, the commands are %s, want %s", got, want)
 	}
 }
 

@@ -26,21 +26,23 @@ const (
 	stageChange  stage = "change"
 	stageSearch  stage = "search"
 	stageSubset  stage = "subset"
+	stageBench   stage = "bench"
 )
 
-var stages = []stage{stageCommit, stageCI, stageRelease, stageChange, stageSearch, stageSubset}
+var stages = []stage{stageCommit, stageCI, stageRelease, stageChange, stageSearch, stageSubset, stageBench}
 
 // A mode changes how a step runs.
 type mode string
 
 const (
-	modeShort  mode = "short"
-	modeRace   mode = "race"
-	modeEpoll  mode = "epoll"
-	modeMemory mode = "memory"
+	modeShort    mode = "short"
+	modeRace     mode = "race"
+	modeEpoll    mode = "epoll"
+	modeMemory   mode = "memory"
+	modeParallel mode = "parallel"
 )
 
-var modes = []mode{modeShort, modeRace, modeEpoll, modeMemory}
+var modes = []mode{modeShort, modeRace, modeEpoll, modeMemory, modeParallel}
 
 // A suite is one row of the table.
 type suite struct {
@@ -51,6 +53,8 @@ type suite struct {
 	Takes   time.Duration
 	Needs   string
 	Folders patterns
+	Uses    patterns
+	Draw    []string
 	Steps   []step
 }
 
@@ -61,9 +65,17 @@ type step struct {
 	With       []mode
 	Run, Skip  string
 	Flags, Env string
+	Repeats    string
 }
 
 func (s step) has(m mode) bool { return slices.Contains(s.With, m) }
+
+// drawnValue stands in a step for the value that the suite has drawn.
+const drawnValue = "$DRAWN"
+
+func (s step) text() string { return strings.Join([]string{s.Shell, s.Flags, s.Env}, " ") }
+
+func (s step) drawn() bool { return strings.Contains(s.text(), drawnValue) }
 
 // runs reports whether the step runs t, or some of its subtests.
 func (s step) runs(t *test) bool {
@@ -166,7 +178,11 @@ func (s *suite) complete(names map[string]string) (err error) {
 			return value
 		})
 	}
+	if drawn := slices.ContainsFunc(s.Steps, step.drawn); drawn != (len(s.Draw) > 0) {
+		return fmt.Errorf("a suite needs both draw and a step with %s, or neither", drawnValue)
+	}
 	s.Part, s.Folders = cmp.Or(s.Part, s.Name), patterns(expand(string(s.Folders)))
+	s.Uses = patterns(expand(string(s.Uses)))
 	for i := range s.Steps {
 		step := &s.Steps[i]
 		step.Test, step.Run, step.Skip = patterns(expand(string(step.Test))), expand(step.Run), expand(step.Skip)

@@ -7,11 +7,20 @@ import (
 	"testing"
 )
 
+// The project is read once, because parsing it takes a second.
+var (
+	projectTable []suite
+	projectTree  *tree
+)
+
 // project returns the real table and working tree.
 func project(t *testing.T) ([]suite, *tree) {
 	t.Helper()
 	t.Chdir("../..")
-	return read(t)
+	if projectTree == nil {
+		projectTable, projectTree = read(t)
+	}
+	return projectTable, projectTree
 }
 
 func read(t *testing.T) ([]suite, *tree) {
@@ -72,7 +81,7 @@ func TestTableNamesWhatExists(t *testing.T) {
 			t.Errorf("the name %s is taken, want a unique one", s.Name)
 		}
 		seen[s.Name], needs = true, append(needs, strings.Fields(s.Needs)...)
-		paths := s.Folders
+		paths := s.Folders + " " + s.Uses
 		for i, step := range s.Steps {
 			paths += " " + step.Test
 			if step.Shell == "" && !slices.ContainsFunc(tree.tests, step.runs) {
@@ -92,6 +101,32 @@ func TestTableNamesWhatExists(t *testing.T) {
 	}
 }
 
+// TestRepeatedStepsAreRepeats fails if leaving out a step would leave out a test, or its run with epoll.
+func TestRepeatedStepsAreRepeats(t *testing.T) {
+	table, tree := project(t)
+	for _, s := range table {
+		for _, repeat := range s.Steps {
+			if repeat.Repeats == "" {
+				continue
+			}
+			i := slices.IndexFunc(table, func(other suite) bool { return other.Name == repeat.Repeats })
+			if i < 0 || repeat.Shell != "" {
+				t.Fatalf("a step of %s repeats %q, want the name of a suite, and a step with test", s.Name, repeat.Repeats)
+			}
+			for test := range tree.testsWhere(repeat.runs) {
+				includes := func(other step) bool {
+					same := other.has(modeEpoll) == repeat.has(modeEpoll) && other.Env == repeat.Env
+					shorter := other.has(modeShort) && !repeat.has(modeShort)
+					return other.runs(test) && other.Repeats == "" && same && !shorter
+				}
+				if !slices.ContainsFunc(table[i].Steps, includes) {
+					t.Errorf("%s runs %s.%s, want %s to run it in the same way", s.Name, test.dir, test.name, repeat.Repeats)
+				}
+			}
+		}
+	}
+}
+
 // TestCommitStage guards make test, which names its suites so that they can run at the same time.
 func TestCommitStage(t *testing.T) {
 	t.Chdir("../..")
@@ -108,6 +143,7 @@ func TestBadTable(t *testing.T) {
 		{"[short]", "[fast]", `suite "quick": with: got "fast"`},
 		{"$core", "$kernel", "$kernel is not defined"},
 		{"takes: 9m", "lasts: 9m", `unknown field "lasts"`},
+		{"shell: make chaos", "shell: make $DRAWN", "needs both draw and"},
 		{"shell: make chaos", "env: A=1", "either test or shell"},
 	} {
 		write(t, tableFile, strings.Replace(exampleTable, c.old, c.new, 1))

@@ -25,12 +25,17 @@ type tree struct {
 	files    []string
 	packages map[string]*pkg // by directory
 	tests    []*test
+
+	interfaceMethods map[string]bool   // the methods that the product or another module can call on a rig's type
+	sums             map[string]string // the cache of sum
 }
 
 // A pkg is a directory with Go files.
 type pkg struct {
 	imports, testImports []string       // directories of this project
 	declarations         []*declaration // of the test files
+	rig                  []*declaration // of the other files, if they serve tests or import a rig
+	linkage              *linkage       // the cache of tree.linkage
 }
 
 // sourceFiles returns the files that git does not ignore. In an unpacked archive, it leaves out what make creates.
@@ -57,7 +62,10 @@ func readTree() (*tree, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &tree{files: files, packages: map[string]*pkg{}}
+	t := &tree{files: files, packages: map[string]*pkg{}, interfaceMethods: map[string]bool{}, sums: map[string]string{}}
+	for name := range strings.FieldsSeq(standardMethods) {
+		t.interfaceMethods[name] = true
+	}
 	for _, file := range files {
 		if path.Ext(file) != ".go" || isTestdata(file) {
 			continue
@@ -85,28 +93,36 @@ func (t *tree) add(file, source string) error {
 		p = &pkg{}
 		t.packages[path.Dir(file)] = p
 	}
-	imports := &p.imports
-	if isTestFile(file) {
-		imports = &p.testImports
-		declared, err := declarationsOf(file, source)
-		if err != nil {
-			return err
-		}
-		p.declarations = append(p.declarations, declared...)
-	}
 	parsed, err := parser.ParseFile(token.NewFileSet(), file, source, parser.ImportsOnly)
 	if err != nil {
 		return fmt.Errorf("parse: %w", err)
 	}
+	var imports []string
 	for _, spec := range parsed.Imports {
 		if dir, ours := strings.CutPrefix(strings.Trim(spec.Path.Value, `"`), module); ours {
-			*imports = append(*imports, dir)
+			imports = append(imports, dir)
 		}
 	}
-	return nil
+	isRig := func(dir string) bool { return support.match(dir) }
+	var declared []*declaration
+	if isTestFile(file) || isRig(path.Dir(file)) || slices.ContainsFunc(imports, isRig) {
+		declared, err = declarationsOf(file, source)
+	} else {
+		t.noteInterfaces(source)
+	}
+	if isTestFile(file) {
+		p.testImports, p.declarations = append(p.testImports, imports...), append(p.declarations, declared...)
+	} else {
+		p.imports, p.rig = append(p.imports, imports...), append(p.rig, declared...)
+	}
+	return err
 }
 
 func isTestFile(file string) bool { return strings.HasSuffix(file, "_test.go") && !isTestdata(file) }
+
+func isRigSource(file string) bool {
+	return path.Ext(file) == ".go" && support.match(path.Dir(file)) && !isTestFile(file) && !isTestdata(file)
+}
 
 func isTestdata(file string) bool { return strings.Contains(file+"/", "/testdata/") }
 
@@ -125,25 +141,6 @@ func (t *tree) moduleOf(dir string) string {
 		dir = path.Dir(dir)
 	}
 	return dir
-}
-
-// users returns the packages whose tests are built with the package dir.
-func (t *tree) users(dir string) map[string]bool {
-	users := map[string]bool{dir: true}
-	for importers := []string{dir}; len(importers) > 0; importers = importers[1:] {
-		for other, p := range t.packages {
-			if !users[other] && slices.Contains(p.imports, importers[0]) {
-				users[other], importers = true, append(importers, other)
-			}
-		}
-	}
-	linked := maps.Clone(users)
-	for other, p := range t.packages {
-		if slices.ContainsFunc(p.testImports, func(imported string) bool { return linked[imported] }) {
-			users[other] = true
-		}
-	}
-	return users
 }
 
 // gitFiles runs a command of git that prints file names with -z.

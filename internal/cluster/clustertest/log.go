@@ -35,12 +35,11 @@ func (l *Log) Propose(ctx context.Context, c cluster.Command) (cluster.State, er
 	defer l.mu.Unlock()
 	old := l.state.Load()
 	next, err := cluster.Apply(*old, c)
-	if err != nil || next.Epoch == old.Epoch && c.Kind != cluster.KindMarks {
+	if err != nil || next.Epoch == old.Epoch {
 		return next, err
 	}
-	if l.state.Store(&next); next.Epoch != old.Epoch {
-		l.changed.Notify()
-	}
+	l.state.Store(&next)
+	l.changed.Notify()
 	return next, nil
 }
 
