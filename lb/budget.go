@@ -52,7 +52,7 @@ func (b *budget) decode(fingerprint []byte) []token {
 
 // unclassifiedVerdict returns a conservative verdict for a query string that has exceeded its budget.
 func unclassifiedVerdict(cat *Catalog, fingerprint []byte, flags byte) Verdict {
-	v := Verdict{Why: "too complex to classify", Statements: 2, Unread: true, Asks: true}
+	v := Verdict{Why: "too complex to classify", Statements: 2, Unread: true, Asks: true, MayLock: true}
 	if cat != nil {
 		v.AskedSettings = cat.ChangedSettings()
 	}

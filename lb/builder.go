@@ -506,7 +506,7 @@ func (b *graphBuilder) prune() {
 			}
 		}
 		b.anyAsks = b.anyAsks || n.facts&factAsks != 0
-		b.unknownNameFacts |= n.facts & factMovesMeaning
+		b.unknownNameFacts |= n.facts&factMovesMeaning | reached&factLocks
 		if n.userDefined || reached != 0 || n.read >= 0 || n.written >= 0 {
 			effective = append(effective, int32(i))
 		}

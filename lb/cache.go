@@ -54,7 +54,7 @@ func newEntry(hash uint64, key []byte, v Verdict) *entry {
 func (e *entry) size() int {
 	v := &e.verdict
 	n := entryOverhead + len(e.key) + len(v.Why) + len(v.Summary) + len(v.Name) + len(v.Setting) + len(v.Show)
-	for _, names := range [][]string{v.Settings, v.Custom, v.AskedSettings, v.Executes, v.Named} {
+	for _, names := range [][]string{v.Settings, v.Custom, v.AskedSettings, v.Executes, v.Named, v.Renames} {
 		for _, name := range names {
 			n += stringHeader + len(name)
 		}

@@ -157,9 +157,13 @@ func (c *Classifier) verdictAssuming(cat *Catalog, fingerprint []byte, sameSetti
 		b.visits -= len(p.proof.settings)
 		v.ReadWriteDefault = v.ReadWriteDefault || st.setsReadWriteDefault()
 		v.Vacates = v.Vacates || st.mayVacate()
-		if p.effects&(EffectPrepare|EffectDeallocate) != 0 && p.name != "" {
-			v.Named = append(v.Named, p.name)
+		if p.effects&(EffectPrepare|EffectDeallocate) != 0 {
+			if v.Renames = append(v.Renames, p.name); p.name != "" {
+				v.Named = append(v.Named, p.name)
+			}
 		}
+		runsUnknownCode := p.effects&EffectMayChangeState != 0 && (p.unknown || p.effects&EffectCall != 0)
+		v.MayLock = v.MayLock || p.facts&factLocks != 0 || runsUnknownCode
 		v.ReadWrite = v.ReadWrite || st.readWrite(flags&flagUnicodeName != 0)
 		proven.add(&p.proof)
 		proven.complete = proven.complete && p.complete

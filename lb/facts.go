@@ -81,11 +81,13 @@ const (
 	factVisibleWrite
 	// factCurrentSetting means that the code calls current_setting, with any name.
 	factCurrentSetting
+	// factLocks means that the code may take a session-level advisory lock.
+	factLocks
 )
 
 // factsOfSession are the facts about session state that outlasts the transaction. They are ignored for
 // functions listed in balance.session_functions.
-const factsOfSession = factUnproven | factAsks | factPins | factAsksAll | factUnqueryable | factSurvivesReset
+const factsOfSession = factUnproven | factAsks | factPins | factAsksAll | factUnqueryable | factSurvivesReset | factLocks
 
 // factsNotOfRead are the facts that are ignored for functions listed in read_functions.
 const factsNotOfRead = factsOfSession | factPrimary | factCustomSetting | factSideEffects | factEscapesReadOnly
@@ -94,7 +96,7 @@ const factsNotOfRead = factsOfSession | factPrimary | factCustomSetting | factSi
 const factsUnknown = factUnproven | factPrimary | factSideEffects | factReadsAny | factWritesAny | factUnknown | factEscapesReadOnly
 
 // factsAnything are the facts assumed for code that may call any function or run any SQL.
-const factsAnything = factsUnknown | factUnqueryable | factSurvivesReset | factDDL
+const factsAnything = factsUnknown | factUnqueryable | factSurvivesReset | factDDL | factLocks
 
 // factsAnyTable are the facts assumed for code that uses a table, type or operator whose name is not known.
 const factsAnyTable = factsUnknown | factAsks | factPins | factAsksAll

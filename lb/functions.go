@@ -58,6 +58,9 @@ func builtinFacts(name string, volatile bool) facts {
 	if effects&(EffectSessionLock|EffectUnpin) != 0 {
 		f |= factAsks | factPins | factUnproven
 	}
+	if effects&EffectSessionLock != 0 {
+		f |= factLocks
+	}
 	if writesInReadOnly[name] {
 		f |= factVisibleWrite
 	}

@@ -23,8 +23,8 @@ var effects = []struct {
 	{"computed", "PERFORM set_config('app.' || $1, 'a', false);", func(v *lb.Verdict) bool {
 		return v.Effects&lb.EffectMayChangeState != 0
 	}},
-	{"temporary", "CREATE TEMP TABLE x (a int);", func(v *lb.Verdict) bool { return v.Asks }},
-	{"lock", "PERFORM pg_advisory_lock(1);", func(v *lb.Verdict) bool { return v.Asks }},
+	{"temporary", "CREATE TEMP TABLE x (a int);", func(v *lb.Verdict) bool { return v.Asks && !v.MayLock }},
+	{"lock", "PERFORM pg_advisory_lock(1);", func(v *lb.Verdict) bool { return v.Asks && v.MayLock }},
 	{"listen", "LISTEN x;", func(v *lb.Verdict) bool { return v.Asks }},
 	{"seed", "PERFORM setseed(0.5);", func(v *lb.Verdict) bool { return v.Effects&lb.EffectSurvivesReset != 0 }},
 	{"drawn", "PERFORM nextval('numbers');", func(v *lb.Verdict) bool { return v.Clean && !v.NoNextval && v.NoCurrval }},

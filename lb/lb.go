@@ -59,6 +59,8 @@ type Verdict struct {
 	// Named lists the names that PREPARE, EXECUTE and DEALLOCATE use anywhere in the query string, sorted and
 	// unique.
 	Named []string
+	// Renames has the name of each PREPARE and DEALLOCATE in the query string, in their order. It has "" for DEALLOCATE ALL.
+	Renames []string
 	// Inner applies to PREPARE and EXECUTE. For PREPARE, it is true if the statement being prepared may run
 	// on a standby. For EXECUTE, it is true if the arguments may be evaluated on a standby. The session
 	// effects of the statement being prepared are included in the Effects of PREPARE.
@@ -142,6 +144,9 @@ type Verdict struct {
 	Asks bool
 	// LeavesState is the value that the catalog gives Asks. It stays false if the caller sets Asks on a copy.
 	LeavesState bool
+	// MayLock is true if code that the query calls may take a session-level advisory lock, or is unknown. A direct call has
+	// EffectSessionLock instead.
+	MayLock bool
 	// OnlySettings is true if the server must be asked for the session's state after the query (Asks), but
 	// only for the values of settings.
 	OnlySettings bool

@@ -223,7 +223,7 @@ func (p *classification) execute(st statement) {
 	p.facts |= factClock // the prepared statement may read the clock
 	if p.cat != nil && p.cat.closure.anyAsks {
 		// the prepared statement may call any function that changes the session
-		p.facts |= factAsks | factPins | factAsksAll
+		p.facts |= factAsks | factPins | factAsksAll | p.cat.closure.unknownNameFacts&factLocks
 		p.proof.settings = append(p.proof.settings, p.cat.closure.settings...)
 	}
 	if len(st) <= 2 {
