@@ -109,12 +109,22 @@ func (s *clientSession) beginAttach(slot session.Slot, backend string, w *pool.W
 		defer stop(nil)
 		queued := func() {
 			s.locked(func() {
-				s.noteQueued()
+				s.enterQueue()
 				s.watchDeparture()
 			})
 		}
 		s.attach(departure.OnQueued(ctx, queued), slot, backend, w)
 	})
+}
+
+// enterQueue is called when the session's request for a connection must wait in a queue. A client-side pool's housekeeping
+// leaves that queue at once. s.mu must be held.
+func (s *clientSession) enterQueue() {
+	s.noteQueued()
+	if s.mu.attachStopped == nil && s.mu.core.AnswerHousekeeping() {
+		s.stopAttach(errRerouted)
+		s.noteProgress()
+	}
 }
 
 // stopAttach cancels the current acquisition, and reports whether why is its cause. An earlier cause stays, so that a
@@ -319,7 +329,7 @@ func (s *clientSession) enqueue(want session.ConnRequest) bool {
 	}
 	s.mu.attaching, s.mu.cancelAttach = want.Slot, s.leaveQueue
 	if s.io.poolWait.w.Waiting() {
-		s.noteQueued()
+		s.enterQueue()
 	}
 	// Count the wait as background work, so that the session cannot finish before the pool's callback has
 	// run.

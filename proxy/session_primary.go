@@ -116,6 +116,8 @@ func (s *clientSession) limitQueuedWait() {
 	switch waits := s.queuedForPrimary() && !s.over(); {
 	case !waits:
 		s.stopPauseTimer()
+	case s.mu.pauseTimer == nil && s.mu.core.AnswerHousekeeping():
+		s.noteProgress()
 	case s.mu.pauseTimer == nil:
 		var timer *time.Timer
 		limit := s.upstream.cfg.Load().Hold.Timeout

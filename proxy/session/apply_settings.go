@@ -62,7 +62,7 @@ func (own *settings) apply(s *server) {
 	for i := range more {
 		// The server rejects temp_buffers if another session has used temporary tables on the connection.
 		// That must not end the session.
-		if more[i].sets("temp_buffers") {
+		if more[i].sets("temp_buffers") && !own.pinned(pinDeferred) {
 			s.injectQuery(more[i].sql, purposeNone)
 			continue
 		}

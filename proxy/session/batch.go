@@ -15,6 +15,8 @@ type batch struct {
 	queriesPrepared bool           // the batch may read pg_prepared_statements
 	leavesState     bool           // a message already sent may change session state
 	setterRefused   routing.Reason // why a standby may not run the batch's setter
+	// endsLostTx is true if the batch is a Query whose first statement ends a transaction that no server has (lost_tx.go).
+	endsLostTx bool
 	// startSeq is the sequence number of the last change to the session's prepared statements before this
 	// batch.
 	startSeq uint64

@@ -10,6 +10,8 @@ type buffers struct {
 	queued []message
 	replay messageBuffer
 	query  *parameterized // nil until a simple query may be prepared
+	// commands is a copy of the queued Query message if that waits and may consist of commands (commands.go).
+	commands []byte
 }
 
 // messageBuffer is a list of messages together with their bytes.
@@ -53,6 +55,9 @@ func (c *Core) releaseBuffers() {
 	}
 	if cap(c.input.queued) > maxSpareMessages {
 		c.input.queued = nil
+	}
+	if cap(b.commands) > maxSpare {
+		b.commands = nil
 	}
 	b.queued, b.replay = c.input.queued, c.exchange.swapReplayBuffer(messageBuffer{})
 	c.buffers, c.input.queued = nil, nil

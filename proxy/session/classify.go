@@ -26,6 +26,7 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 		if !ok {
 			break
 		}
+		name = significant(name)
 		m.st = n.lookup(name)
 		n.reclassify(m.st)
 		m.name, m.keepsPortal = m.st.nameOr(name), len(portal) > 0
@@ -42,12 +43,14 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 			m.portal = n.ofPortal(name)
 			break
 		}
-		m.stmt = true
+		m.stmt, name = true, significant(name)
 		m.st = n.lookup(name)
 		m.name = m.st.nameOr(name)
 		if typ == pgwire.Close {
 			m.changeSeq = n.change(m.name, nil)
 		}
+	case pgwire.FunctionCall:
+		m.verdict = callVerdict(body)
 	case pgwire.Execute:
 		if portal, limit, ok := pgwire.CString(body); ok {
 			m.st, m.keepsPortal = n.ofPortal(portal), string(limit) != "\x00\x00\x00\x00"
@@ -60,6 +63,16 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 	return m
 }
 
+// significant returns the part of a statement's name that the server compares, as lb.Verdict.Name does for a name in SQL.
+// Where the server cuts a name that is not ASCII depends on its encoding.
+func significant(name []byte) []byte {
+	const maxName = 63
+	if len(name) > maxName && ascii(string(name[:maxName])) {
+		return name[:maxName]
+	}
+	return name
+}
+
 func (st *statement) nameOr(name []byte) string {
 	if st != nil {
 		return st.name
@@ -69,7 +82,7 @@ func (st *statement) nameOr(name []byte) string {
 
 // unsafeVerdict is the classification that assumes the worst: the query may write and may leave unknown
 // session state. It is used when the query string is incomplete and so cannot be classified.
-var unsafeVerdict = &lb.Verdict{Statements: 2, Effects: lb.EffectMayChangeState | lb.EffectUnknownInSession}
+var unsafeVerdict = &lb.Verdict{Statements: 2, Effects: lb.EffectMayChangeState | lb.EffectUnknownInSession, MayLock: true}
 
 func (n *statements) classifyQuery(m *message, body []byte) {
 	m.verdict = unsafeVerdict
@@ -93,6 +106,7 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 	if !ok {
 		return
 	}
+	name = significant(name)
 	st := n.newStatement(name, idle)
 	if sql, types, whole := pgwire.CString(rest); whole {
 		st.verdict, st.schema = n.env.Classify(sql), n.schema
@@ -112,7 +126,7 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 		st.parse = nil
 	}
 	m.st, m.verdict, m.name = st, st.verdict, st.name
-	m.prev, m.renamed = n.lookup(name), n.renames
+	m.prev = n.lookup(name)
 	m.changeSeq = n.change(st.name, st)
 	if st.verdict.Show != "" && st.parse != nil {
 		st.show = st.verdict.Show
@@ -182,14 +196,9 @@ func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 			v = v.Executing(st.executed())
 		}
 	}
-	// Earlier SQL in the batch may have prepared a different statement under the name that EXECUTE uses. So
-	// do not assume that the EXECUTE changes nothing.
-	if n.renames && len(v.Executes) > 0 && v.InnerQuiet {
-		w := *v
-		w.InnerQuiet = false
-		v = &w
+	if v.Effects&renamingEffects != 0 {
+		n.renaming = renamingUnflushed
 	}
-	n.renames = n.renames || v.Effects&renamingEffects != 0
 	return v
 }
 

@@ -31,6 +31,7 @@ func (c *Core) Client(b []byte) int {
 			c.input.body.to = None
 		case c.input.routable():
 			if sent, ok := c.dispatch(b, pos); !ok {
+				c.keepCommands(b[pos+sent:])
 				return pos + sent
 			}
 			// During COPY FROM STDIN, consecutive CopyData messages after the first are forwarded without
@@ -125,6 +126,8 @@ func (c *Core) classifyNext(b []byte) bool {
 		// classification.
 		c.exchange.setSharing(c.env.Sharing())
 		c.input.batch.startSeq = c.statements.beginBatch()
+	} else if c.statements.isRenaming() && typ != pgwire.Sync && c.awaitsRenames() {
+		return !c.stalled
 	}
 	m := c.classify(typ, b[at:at+have])
 	m.off, m.n, m.received = at, n, have

@@ -130,7 +130,7 @@ func (c *Core) AttachFailed(slot Slot, raw []byte) {
 		}
 	case c.exchange.replayPending():
 		c.exchange.failReplay(raw)
-	default:
+	case !c.answerQueuedCommands(raw):
 		c.exchange.failBatch(raw)
 	}
 	c.listenOnOwnConn()

@@ -149,6 +149,10 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	if slot == Primary && begins {
 		c.exchange.keepWarnings()
 		c.exchange.beginReadOnly()
+		if c.input.batch.endsLostTx && s.tx == pgwire.TxIdle {
+			c.exchange.reenactLostTx()
+			return sendLater
+		}
 	}
 	if slot == Standby {
 		c.exchange.sendDeferredBegin()

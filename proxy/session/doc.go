@@ -42,7 +42,8 @@
 //   - Notifications were lost, or too many of them are waiting for a transaction to end (listen.go).
 //
 // No statement runs without the transaction or the session state that such an error has kept from existing
-// (missed_context.go).
+// (missed_context.go). The core answers a pool's housekeeping and a lone SET itself if no connection is free
+// (commands.go, deferred_settings.go).
 //
 // # Structure
 //
@@ -66,6 +67,7 @@
 //     runs again (replay.go) or fails, which may leave the client in a failed transaction (lost_tx.go).
 //   - statements tracks the client's prepared statements (statements.go), resolves the names in messages
 //     (classify.go) and prepares the statements on server connections (prepare.go, shared_statements.go).
+//     It also follows the SQL commands that create and drop them (renames.go).
 //     With pool.prepare, a plain read (plain_read.go) of the unnamed statement runs through a statement that
 //     the core has prepared (auto_prepare.go), and so does a simple query (constants.go). The proxy times these
 //     reads (timed_read.go).

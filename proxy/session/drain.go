@@ -105,8 +105,10 @@ func (c *Core) FailQueued(raw []byte) {
 	if c.Queued() {
 		c.input.vacates = false
 		c.router.waitForSample(false)
-		c.exchange.abandonStandbyTx(raw)
-		c.exchange.failBatch(raw)
+		if !c.answerQueuedCommands(raw) {
+			c.exchange.abandonStandbyTx(raw)
+			c.exchange.failBatch(raw)
+		}
 	}
 }
 

@@ -49,9 +49,20 @@ func loneBegin(messages []message) (begin *lb.Verdict) {
 	return begin
 }
 
+// untouched reports whether the client has no response to any message in the buffer.
+func (l *replayBuffer) untouched() bool {
+	return len(l.answered()) == 0 && !l.forwarded.any() && !l.resultSent
+}
+
 // hasOnlyBegin reports whether the buffer holds nothing but a lone BEGIN of which the client has no response.
 func (l *replayBuffer) hasOnlyBegin() bool {
-	return len(l.answered()) == 0 && !l.forwarded.any() && !l.resultSent && loneBegin(l.messages[l.done:]) != nil
+	return l.untouched() && loneBegin(l.messages[l.done:]) != nil
+}
+
+// replaysOnlyCommands is like hasOnlyBegin for a batch of commands outside a transaction.
+func (x *exchange) replaysOnlyCommands() bool {
+	_, ok := x.commandsIn(x.replay.messages[x.replay.done:], x.replay.buf)
+	return ok && x.replay.untouched() && !x.txOnStandby.open
 }
 
 // failAfterBegin answers a batch that has only BEGIN, and keeps the ErrorResponse raw for the next statement
@@ -101,6 +112,10 @@ func (x *exchange) failReplay(raw []byte) {
 		}
 	}
 	for rest := unanswered; len(rest) > 0; {
+		// Only the last batch can be a SET, because the next one waits for it.
+		if replay.untouched() && x.status() == pgwire.TxIdle && x.answerCommands(rest, replay.buf, raw) {
+			break
+		}
 		if rest = x.failFirstBatch(rest, replay.buf, raw); x.endIfChanged() {
 			return
 		}

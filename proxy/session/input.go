@@ -26,11 +26,10 @@ type message struct {
 	verdict *lb.Verdict // classification of the SQL that a Query, Parse or Execute carries or runs
 	setter  *setter     // set if the message prepares or runs a setter
 	// st is the statement that Parse creates, or that Bind, Describe, Close or Execute refers to.
-	st      *statement
-	prev    *statement // for Parse, the statement that previously had the name
-	renamed bool       // for Parse, true if earlier SQL in the batch may have created or dropped prepared statements
-	name    string     // statement name in Parse, Bind, Describe or Close
-	portal  *statement // for Describe of a portal, the portal's statement
+	st     *statement
+	prev   *statement // for Parse, the statement that previously had the name
+	name   string     // statement name in Parse, Bind, Describe or Close
+	portal *statement // for Describe of a portal, the portal's statement
 	// seq is the sequence number of the last change to the session's prepared statements before this message.
 	// It determines which statement a name referred to at this point in a pipeline.
 	seq uint64

@@ -115,7 +115,7 @@ func TestKeptIsBounded(t *testing.T) {
 		if n.retainedBytes < maxRetained/2 || n.unretained == 0 {
 			t.Errorf("%d bytes are kept, %d statements are not", n.retainedBytes, n.unretained)
 		}
-		n.clear()
+		n.drop("")
 		if n.retainedBytes != 0 || n.unretained != 0 {
 			t.Errorf("%d bytes are kept, %d statements are not, of none", n.retainedBytes, n.unretained)
 		}

@@ -27,11 +27,11 @@ type longStatement struct {
 }
 
 // pendingVerdict is the placeholder classification of a long statement until all of it has arrived.
-var pendingVerdict = &lb.Verdict{Statements: 2}
+var pendingVerdict = &lb.Verdict{Statements: 2, MayLock: true}
 
 // hugeVerdict is the classification of a statement that was too long to keep and analyze. It makes the core
 // query the server for the session's state afterward.
-var hugeVerdict = &lb.Verdict{Statements: 2, Asks: true, Unread: true}
+var hugeVerdict = &lb.Verdict{Statements: 2, Asks: true, Unread: true, MayLock: true}
 
 // beginLong starts tracking a statement that is too long to queue, after its first bytes, b, were sent.
 // before is the effect on the transaction of the batch's earlier statements.

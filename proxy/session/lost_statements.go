@@ -147,7 +147,7 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	}
 	switch {
 	case !unfinished:
-	case !repeatable && !open && replay.hasOnlyBegin():
+	case !repeatable && !open && (replay.hasOnlyBegin() || gone.tx == pgwire.TxIdle && x.replaysOnlyCommands()):
 		x.failReplay(l.error(pgerrcode.SerializationFailure))
 	case !repeatable: // the batches cannot run again, so report errors (rules 3 and 4)
 		if gone.conflict != nil {

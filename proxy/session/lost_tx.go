@@ -86,8 +86,8 @@ func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 }
 
 // answerInFailedTx responds to a message in the lost transaction. It returns false if a server must run the
-// message instead. That applies to a multi-statement Query that starts by ending the transaction, once the
-// client knows of the loss.
+// message instead. That applies to a multi-statement Query that starts by ending the transaction, unless it
+// would commit and the client does not know of the loss.
 func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	l := &x.cold.lostTx
 	m := x.statements.classify(typ, b, false)
@@ -104,8 +104,10 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 		return true
 	case typ == pgwire.Close:
 		answer = pgwire.AppendEmpty(nil, pgwire.CloseComplete)
-	case typ == pgwire.Query && v.Statements > 1 && l.unreported == nil && x.statements.startsWithTxEnd(b):
-		l.state = lostTxNone // the server warns that no transaction is open and runs the other statements
+	case typ == pgwire.Query && v.Statements > 1 && l.endsWith(x.statements.firstOfSeveral(b)):
+		x.statements.cancel(m.changeSeq)
+		l.set(txOutside, nil)
+		x.input.batch.endsLostTx = true
 		return false
 	case v == nil || !runsInFailedTx(v) || typ == pgwire.Parse && m.prev != nil && m.name != "":
 		answer, ok = l.refuse(abortedError()), false
@@ -156,18 +158,24 @@ func runsInFailedTx(v *lb.Verdict) bool {
 		v.Effects&lb.EffectSavepoint != 0 && (v.Savepoint == lb.SavepointRollback || v.Savepoint == lb.NoSavepoint))
 }
 
-// startsWithTxEnd reports whether the Query message b has several statements and the first one ends the
-// transaction.
-func (n *statements) startsWithTxEnd(b []byte) bool {
-	v := n.firstOfSeveral(b)
-	return v != nil && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd
+// endsWith reports whether a statement ends the lost transaction without an error. v may be nil.
+func (l *lostTx) endsWith(v *lb.Verdict) bool {
+	return v != nil && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd && (v.Rollback || l.unreported == nil)
 }
 
-// firstOfSeveral returns the verdict on the statement before the first semicolon of the Query message b, or nil if there is none.
+// reenactLostTx gives the primary a failed transaction for the queued Query to end, so that its COMMIT has the tag ROLLBACK.
+func (x *exchange) reenactLostTx() {
+	x.preparer(Primary).ensureQueried(&x.input.queued[0]) // a failed transaction can prepare nothing
+	x.server[Primary].injectQuery("BEGIN", purposeNone)
+	x.failTransaction(Primary)
+}
+
+// firstOfSeveral returns the verdict on the first statement of the Query message b if a semicolon follows it, and nil
+// otherwise. b may be the start of a large message.
 func (n *statements) firstOfSeveral(b []byte) *lb.Verdict {
-	sql, _, whole := pgwire.CString(b[pgwire.HeaderLen:])
-	first, _, several := bytes.Cut(lb.WithoutComments(sql), []byte(";"))
-	if !whole || !several {
+	sql, _, _ := bytes.Cut(b[pgwire.HeaderLen:], []byte{0})
+	first, _, several := bytes.Cut(bytes.TrimLeft(lb.WithoutComments(sql), "; \t\r\n"), []byte(";"))
+	if !several {
 		return nil
 	}
 	if v := n.verdictOn(first); v.Statements == 1 {

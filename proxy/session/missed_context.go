@@ -18,7 +18,8 @@ import (
 //  2. A batch that has only BEGIN succeeds with a warning, and the next statement gets the error. Drivers do not roll
 //     back after a failed BEGIN, so rule 1 would leave their connections unusable (fail_batch.go).
 //  3. If they would have changed the session, the session ends. Inside a transaction, it ends only when the client tries
-//     to commit the change, unless the change would have survived a rollback.
+//     to commit the change, unless the change would have survived a rollback. A batch that has only commands such as SET
+//     succeeds instead, and takes effect before the next statement (commands.go).
 //  4. The prepared statements that they would have closed or replaced are dropped. The use of a statement that is
 //     missing after such a failure is itself a failure under these rules.
 //
@@ -99,7 +100,7 @@ func (x *exchange) effectOf(m *message, v *lb.Verdict, sql []byte) contextEffect
 	if m.setter != nil {
 		return e
 	}
-	e.changes, e.changesAtOnce = x.settings.changedBy(v) || v == pendingVerdict, v.Effects&lb.EffectSessionLock != 0
+	e.changes, e.changesAtOnce = x.settings.changedBy(v) || v == pendingVerdict, v.Effects&lb.EffectSessionLock != 0 || v.MayLock
 	if !e.changes && v.Effects&lb.EffectSetConfig != 0 {
 		calls, ok := m.st.setConfig(x.env, sql)
 		e.changes = !ok || slices.ContainsFunc(calls, func(call lb.ConfigChange) bool { return !call.Local })
@@ -162,7 +163,7 @@ func (x *exchange) miss(m *message, sql []byte) {
 	case m.typ == pgwire.Parse:
 		c.noteUnprepared(m.name, x.effectOf(m, v, sql))
 		x.missNames(v)
-	case m.typ == pgwire.Bind, m.runs():
+	case m.typ == pgwire.Bind, m.typ == pgwire.FunctionCall, m.runs():
 		c.add(x.effectOf(m, v, sql))
 		x.missNames(v)
 	}
@@ -170,20 +171,19 @@ func (x *exchange) miss(m *message, sql []byte) {
 
 // missNames applies rule 4 to PREPARE and DEALLOCATE.
 func (x *exchange) missNames(v *lb.Verdict) {
-	switch {
-	case v.Statements != 1: // rule 3 applies
-	case v.Effects&lb.EffectPrepare != 0:
-		x.cold.missed.noteUnprepared(v.Name, contextEffect{})
-	case v.Effects&lb.EffectDeallocate != 0 && v.Name != "":
-		x.statements.set(v.Name, nil)
-	case v.Effects&lb.EffectDeallocate != 0:
-		x.statements.clear()
+	for _, name := range v.Renames {
+		if v.Effects&lb.EffectPrepare != 0 {
+			x.cold.missed.noteUnprepared(name, contextEffect{})
+		}
+		if v.Effects&lb.EffectDeallocate != 0 {
+			x.statements.drop(name)
+		}
 	}
 }
 
 // missBytes is like miss, but takes the bytes of the message.
 func (x *exchange) missBytes(m *message, b []byte) {
-	sql, _, _ := pgwire.CString(b[pgwire.HeaderLen:])
+	sql, _, _ := pgwire.CString(b[min(len(b), pgwire.HeaderLen):]) // the Flush of awaitsRenames has no bytes
 	x.miss(m, sql)
 }
 

@@ -71,9 +71,19 @@ func TestMissedContext(t *testing.T) {
 		"Q BEGIN|Q SET ROLE a|Q COMMIT; SELECT 1":         sessionEnds,
 		"Q BEGIN|Q SELECT pg_advisory_lock(1)|Q ROLLBACK": sessionEnds,
 		run("DELETE FROM t") + run("SET ROLE a") + "S":    sessionEnds,
+		"Q SET ROLE a; DELETE FROM t":                     sessionEnds,
+		"Q BEGIN|Q SELECT unknown()|Q ROLLBACK":           sessionEnds,
+		"Q BEGIN|Q DO LANGUAGE plperl ''|Q ROLLBACK":      sessionEnds,
+		"Q BEGIN|F|Q ROLLBACK":                            sessionEnds,
+		"F":                                               sessionEnds,
 	}
 	for _, sql := range []string{
-		"SET search_path = a", "SET ROLE a", "RESET ROLE", "RESET ALL", "DISCARD ALL", "SELECT set_config('a.b', 'c', false)", "SELECT asks()",
+		"SET search_path = a", "SET ROLE a", "RESET ROLE", "RESET work_mem", "RESET ALL", "DISCARD ALL",
+	} {
+		batches["Q "+sql], batches[run(sql)+"S"] = writeRuns, writeRuns // the script deferred_settings shows what precedes the write
+	}
+	for _, sql := range []string{
+		"SET seed = 0.5", "SELECT set_config('a.b', 'c', false)", "SELECT asks()",
 		"CREATE TEMP TABLE u2 (n int)", "SELECT pg_advisory_lock(1)", "LISTEN a", "DECLARE c CURSOR WITH HOLD FOR SELECT 1", "LOAD 'a'",
 	} {
 		batches["Q "+sql], batches[run(sql)+"S"] = sessionEnds, sessionEnds
@@ -127,7 +137,10 @@ func TestMissedContextOnServer(t *testing.T) {
 		primary + "client: Q BEGIN; DELETE FROM t\nlost primary":                                                writeFails,
 		primary + "client: Q BEGIN\nlost primary\nrefuse primary":                                               writeFails,
 		primary + "client: Q BEGIN|Q TABLE t\nlost primary\nrefuse primary":                                     writeFails,
-		primary + "client: Q SET ROLE a\nlost primary\nrefuse primary":                                          sessionEnds,
+		primary + "client: Q SET ROLE a\nlost primary\nrefuse primary":                                          writeRuns,
+		primary + "client: Q SET ROLE a\nlost primary crash":                                                    writeRuns,
+		primary + "client: F\nlost primary":                                                                     sessionEnds,
+		inTx + "client: Q SELECT unknown()\nprimary: C SELECT 1|Z T\nlost primary\nclient: Q ROLLBACK":          sessionEnds,
 		primary + "client: Q SET ROLE a; DELETE FROM t\nlost primary":                                           sessionEnds,
 		primary + "client: P - DELETE FROM t|B - -|E -\nlost primary\nclient: Q BEGIN|S":                        writeFails,
 		inTx + "client: Q DELETE FROM t; DELETE FROM t\nlost primary":                                           writeFails,

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
 )
 
@@ -24,9 +23,10 @@ const (
 	pinSettings                     // a standby rejected the session's settings
 	pinUnclassified                 // a statement called unknown functions and must be classified again
 	pinNeedsQuery                   // the server must be queried for the session's pins and settings
+	pinDeferred                     // the primary has yet to accept a setting (deferred_settings.go)
 
 	// pinReads includes pinLock, because a lock's holder takes any successful statement as proof that it still has the lock.
-	pinReads = pinUnknown | pinLock | pinTemporary | pinIsolation | pinSettings | pinUnclassified | pinNeedsQuery
+	pinReads = pinUnknown | pinLock | pinTemporary | pinIsolation | pinSettings | pinUnclassified | pinNeedsQuery | pinDeferred
 	pinBound = pinUnknown | pinUnclassified | pinNeedsQuery | pinTemporary | pinListen | pinLock | pinCursor
 )
 
@@ -34,7 +34,16 @@ const (
 // FunctionCall messages (fe-lobj.c). These functions leave no session state.
 var largeObjects = []uint32{715, 952, 953, 954, 955, 956, 957, 958, 964, 1004, 3170, 3171, 3172}
 
-var unsafeCall = &lb.Verdict{Statements: 1, Effects: lb.EffectMayChangeState | lb.EffectSurvivesReset}
+var unsafeCall = &lb.Verdict{Statements: 1, Effects: lb.EffectMayChangeState | lb.EffectSurvivesReset, MayLock: true}
+
+// callVerdict returns the verdict on a FunctionCall message with the given body. It returns nil for the large object
+// functions. Any other function is assumed to leave unknown session state.
+func callVerdict(body []byte) *lb.Verdict {
+	if len(body) >= 4 && slices.Contains(largeObjects, binary.BigEndian.Uint32(body)) {
+		return nil
+	}
+	return unsafeCall
+}
 
 // unclassified is a statement that must be classified again after the catalog has been read.
 type unclassified struct {
@@ -68,6 +77,9 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 		return
 	}
 	s.parseSettingsDiffer = s.parseSettingsDiffer || changesParseSettings(v)
+	if v.MayLock { // a rollback would not release the lock
+		own.pinsBeforeTx |= pinUnknown | pinUndecided
+	}
 	if v.Effects == 0 && !v.Asks {
 		return
 	}
@@ -147,15 +159,6 @@ func (own *settings) querySettings(names ...string) {
 		if !slices.Contains(own.query.settings, name) {
 			own.query.settings = append(own.query.settings, name)
 		}
-	}
-}
-
-// predictCallPins pins the session for a FunctionCall message b. Any function other than the large object
-// functions is assumed to leave unknown session state.
-func (own *settings) predictCallPins(s *server, b []byte) {
-	body := b[pgwire.HeaderLen:]
-	if len(body) < 4 || !slices.Contains(largeObjects, binary.BigEndian.Uint32(body)) {
-		own.predictPins(s, unsafeCall)
 	}
 }
 
@@ -358,7 +361,7 @@ func (c *Core) Pinned() bool {
 // unless the session is in transaction mode.
 func (c *Core) Pins() (all []Pin) {
 	for _, p := range AllPins {
-		if c.exchange.pooled() && (c.settings.pinned(p.pin) || p.pin == 0 && !c.statements.allRetained(false)) {
+		if c.exchange.pooled() && (c.settings.pinned(p.pin) || p.pin == 0 && !c.statements.allRetained(false) && !c.settings.pinned(pinUnknown)) {
 			all = append(all, p)
 		}
 	}

@@ -54,9 +54,7 @@ func (p preparer) prepareParse(m *message, e *pendingResponse, b []byte) (text [
 		p.makeRoomFor(name)
 		e.reason = describeLearn
 	case name != "":
-		if !m.renamed {
-			s.reserveName(name, m.prev)
-		}
+		s.reserveName(name, m.prev)
 		if m.st.shared == nil && m.prev == nil && bytes.IndexByte(m.st.sqlText(), '$') >= 0 {
 			// Ask for the statement's parameter types and record them. Other servers can then be given the
 			// same types, even after the type of a column has changed.
@@ -134,7 +132,7 @@ func (p preparer) ensureNamed(m *message) {
 	if !runs && m.typ != pgwire.Execute {
 		return
 	}
-	for _, name := range p.namedBy(v) {
+	for _, name := range v.Named {
 		if st := p.lookupAt([]byte(name), m.seq); st != nil && runsByName(v, name) {
 			p.ensureUnderName(name, st)
 		} else {
@@ -167,7 +165,7 @@ func (p preparer) ensureQueried(m *message) {
 	// this query. So if the client's earlier messages are not yet followed by a Sync, the core must not add
 	// one. It would make this query run despite an earlier error.
 	unsynced := s.pending() > 0 && slices.Contains([]byte{pgwire.Parse, pgwire.Bind, pgwire.Describe, pgwire.Execute, pgwire.Close}, s.responses[len(s.responses)-1].kind)
-	for _, name := range p.namedBy(v) {
+	for _, name := range v.Named {
 		pushed := len(s.responses)
 		switch st := p.lookupAt([]byte(name), m.seq); {
 		case st == nil || !runsByName(v, name):

@@ -150,9 +150,9 @@ func (m *message) isRead() bool {
 	return false
 }
 
-// deallocates reports whether the message is a Query that consists of a single DEALLOCATE.
+// deallocates reports whether the message runs a single DEALLOCATE.
 func (m *message) deallocates() bool {
-	return m.typ == pgwire.Query && m.verdict != nil && m.verdict.Statements == 1 && m.verdict.Effects == lb.EffectDeallocate
+	return m.runs() && m.verdict != nil && m.verdict.Statements == 1 && m.verdict.Effects == lb.EffectDeallocate
 }
 
 // replayOnPrimary runs the unanswered batches in the replay buffer on the primary. Any further responses from

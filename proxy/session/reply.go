@@ -266,7 +266,7 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	if isFatal(body) {
 		s.status = serverEnding
 		s.noteWarning(body)
-		if slot == Standby || c.setupFailed(e, code) {
+		if slot == Standby || c.setupFailed(e, body) {
 			return c.handleStandbyFatal(code)
 		}
 		return c.handlePrimaryFatal(string(pgwire.ErrorField(body, 'V')), code, body)
@@ -293,7 +293,7 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	// A reset or setting failed without ending the connection. Close it, because the server may have gone on
 	// to run the client's messages with the wrong state.
 	if slot == Primary && e.purpose.setsUp() {
-		c.setupFailed(e, code)
+		c.setupFailed(e, body)
 		if s.status = serverEnding; s.clientPending == 0 {
 			s.status = serverRefused
 		}

@@ -92,10 +92,10 @@ func mayCallFunctions(v *lb.Verdict) bool {
 // canReplayQueued reports whether all queued messages can be kept and sent again on another connection. If
 // so, they need not wait for the primary to answer the queries that reset the connection and apply settings,
 // because a failure of those queries ends the connection before the messages run. It always returns false in
-// session mode.
+// session mode, and for a deferred setting, whose syntax error would not end the connection.
 func (x *exchange) canReplayQueued() bool {
 	replay := &x.replay
-	if !x.pooled() || replay.incomplete || len(replay.buf)+x.input.queuedLen > maxQueued {
+	if !x.pooled() || x.settings.pinned(pinDeferred) || replay.incomplete || len(replay.buf)+x.input.queuedLen > maxQueued {
 		return false
 	}
 	return !slices.ContainsFunc(x.input.queued, func(m message) bool { return m.received < m.n })
@@ -106,12 +106,14 @@ func (x *exchange) canReplayQueued() bool {
 //
 // After a failed reset, the session continues on another connection. It also continues if the query for a
 // setting was canceled or ran out of resources, or if the setting is a custom one that can be dropped
-// (dropSetting). Any other failed setting ends the session.
-func (c *Core) setupFailed(e *pendingResponse, code string) bool {
-	s := c.exchange.conn(Primary)
+// (dropSetting). Any other failed setting ends the session, and so does every failure while one is deferred.
+func (c *Core) setupFailed(e *pendingResponse, body []byte) bool {
+	s, code := c.exchange.conn(Primary), string(pgwire.ErrorField(body, 'C'))
 	switch {
 	case e == nil || !e.purpose.setsUp() || code == pgerrcode.AdminShutdown || code == pgerrcode.CrashShutdown || code == pgerrcode.CannotConnectNow:
 		return false
+	case e.purpose != purposeReset && c.settings.pinned(pinDeferred):
+		c.End(deferredRejection(body))
 	case e.purpose == purposeSetting && c.settings.dropSetting(e.name, code):
 	case e.purpose != purposeReset && code != pgerrcode.QueryCanceled && !strings.HasPrefix(code, "53"):
 		c.exchange.toClient(None, pgwire.AppendError(nil, pgwire.SeverityFatal, pgerrcode.AdminShutdown,
@@ -197,5 +199,8 @@ func (x *exchange) applySettings(slot Slot) {
 	// may have turned it off.
 	if x.settings.apply(s); x.readOnlySession.set && s.pending() > pending {
 		x.defaultToReadOnly(s)
+	}
+	if x.settings.pinned(pinDeferred) && slot == Primary && s.setupPending == 0 {
+		x.settings.confirmDeferred(s)
 	}
 }

@@ -194,6 +194,9 @@ func (x *exchange) statementCompleted(slot Slot, e *pendingResponse, tag []byte)
 	if string(tag) == discardSequences || string(tag) == "DISCARD ALL" {
 		x.sequences.discarded(s, x.server[Primary])
 	}
+	if v := e.verdict; v != nil && (v.Effects&(renamingEffects|lb.EffectUnknownInSession) != 0 || v.Unread) {
+		x.renameCompleted(s, e, tag)
+	}
 	if e.kind == pgwire.Execute && e.verdict != nil && e.verdict.Effects != 0 {
 		x.applyEffects(slot, e.verdict, e.st, e.st.sqlText())
 	}
@@ -204,6 +207,8 @@ func (x *exchange) handleInternalRow(slot Slot, why purpose, body []byte) {
 	switch why {
 	case purposeState:
 		x.settings.handleStateRow(x.server[slot], body)
+	case purposeReport:
+		x.toClient(slot, x.settings.handleReportRow(body))
 	case purposeLastValue:
 		if columns, ok := pgwire.ReadDataRow(body); ok && len(columns) == 1 && columns[0] != nil {
 			x.sequences.handleLastval(x.server[slot], columns[0])
@@ -223,7 +228,7 @@ func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 	s := x.server[slot]
 	switch e.purpose {
 	case purposeNone, purposeState, purposeLastValue, purposeWarnings, purposeLocalWarnings:
-	case purposeSetting, purposeReset:
+	case purposeSetting, purposeReset, purposeReport:
 		if slot != Primary {
 			break
 		}

@@ -87,7 +87,9 @@ func (pl *router) addToBatch(m *message) {
 		b.kind, b.needsData, b.large = batchWrites, true, true
 	}
 	opensTx := b.setterFits() && pl.exchange.hasUnopenedTx()
-	if b.kind == batchWrites && b.needsData && !pl.exchange.inStandbyTx() && !opensTx || b.large || m.endsBatch() || m.typ == pgwire.Flush {
+	// The core can answer commands such as RESET only if it has their whole batch.
+	forPrimary := b.kind == batchWrites && b.needsData && !pl.exchange.inStandbyTx() && !opensTx && !m.mayBeCommand()
+	if forPrimary || b.large || m.endsBatch() || m.typ == pgwire.Flush {
 		b.state = max(b.state, batchRoutable)
 	}
 }

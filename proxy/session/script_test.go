@@ -32,6 +32,7 @@ import (
 //	lost SLOT            close the server connection
 //	linger               call StopLingering
 //	fail-queued          cancel a batch that waits for the end of a drain
+//	housekeeping         call AnswerHousekeeping
 //	overdue              call NoteOverdue
 //	give-up              call StopWaiting
 //	shown [lacks|never]  answer the visibility check: success, one failure, or failure until the limit
@@ -196,6 +197,9 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 		p.core.StopLingering()
 	case "fail-queued":
 		p.core.FailQueued(proxyError("57014", "canceled"))
+		p.take(nil)
+	case "housekeeping":
+		p.core.AnswerHousekeeping()
 		p.take(nil)
 	case "overdue":
 		p.core.NoteOverdue()

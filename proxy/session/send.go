@@ -65,7 +65,8 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 		x.prepareQuery(slot, m, &e, b)
 		x.statements.rejectQuery(m, &e)
 	case pgwire.FunctionCall:
-		x.settings.predictCallPins(s, b)
+		e.verdict = m.verdict
+		x.settings.predictPins(s, m.verdict)
 		s.noteStatement(nil)
 		x.noteResidue(s, nil)
 	case pgwire.Parse:

@@ -198,6 +198,15 @@ func (q *sequences) discarded(s, primary *server) {
 	}
 }
 
+// discardLater is like discarded for a command that the core has answered. primary may be an empty slot.
+func (q *sequences) discardLater(primary *server) {
+	q.last, q.before, q.lastWrite = "", "", connUse{}
+	if primary.attached() {
+		primary.sequenceUser, primary.inherited = nil, primary.inherited|residueSequences
+		primary.residue &^= residueSequences
+	}
+}
+
 // connUse identifies one session's use of a server connection, by the connection's ID and the number of times
 // that it has been acquired.
 type connUse struct{ id, uses uint64 }

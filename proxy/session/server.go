@@ -146,7 +146,8 @@ type pendingResponse struct {
 	purpose purpose // why an internal message was sent
 	// failed is true if the batch that this Query or Sync ends has returned an error.
 	failed        bool
-	replacesFlush bool // the Sync was sent in place of the client's Flush
+	replacesFlush bool   // the Sync was sent in place of the client's Flush
+	renamed       uint16 // number of the statements in verdict.Renames that have completed
 	// outcome is the effect on the transaction of the batch that this Query, FunctionCall or Sync ends.
 	outcome txOutcome
 
@@ -193,6 +194,7 @@ const (
 	purposeNone             purpose = iota // the response needs no handling
 	purposeSetting                         // apply one of the session's settings to the connection
 	purposeReset                           // remove state that sessions have left
+	purposeReport                          // fetch the value of a parameter that a deferred setting may have changed
 	purposeDiscardSequences                // discard the sequence values of earlier sessions
 	purposeDiscardPlans                    // discard the cached plans of earlier sessions
 	purposeLastValue                       // fetch the session's lastval
@@ -208,7 +210,7 @@ const (
 // setsUp reports whether p marks a setup query, which resets a connection or applies the session's settings
 // to it. If such a query fails, later messages would run with the wrong settings or with another session's
 // state.
-func (p purpose) setsUp() bool { return p == purposeSetting || p == purposeReset }
+func (p purpose) setsUp() bool { return p == purposeSetting || p == purposeReset || p == purposeReport }
 
 // checksTx reports whether p marks a message that decides if the transaction on the primary can continue.
 func (p purpose) checksTx() bool {

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
-	"github.com/pgproxy/pgproxy/lb"
 )
 
 // serverStatement is a named prepared statement on a server connection.
@@ -22,9 +21,6 @@ type serverStatement struct {
 	undescribed *statement
 	auto        *autoStatement // nil unless the core has prepared the statement for plain reads
 }
-
-// renamingEffects is the set of effects of SQL commands that may change which statement a name refers to.
-const renamingEffects = lb.EffectPrepare | lb.EffectDeallocate | lb.EffectDiscardAll | lb.EffectUnknownInSession
 
 // version returns the version of the statement that the server has under name, or 0 if it has none.
 func (s *server) version(name string) uint64 {

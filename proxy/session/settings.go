@@ -88,6 +88,8 @@ type rareSettings struct {
 	// that were reported to the client in ParameterStatus messages. They are restored if the transaction is
 	// lost.
 	reportedBefore []pgwire.Parameter
+	// unreported lists the reported parameters that a deferred setting may have changed (deferred_settings.go).
+	unreported []string
 }
 
 var noRareSettings = &rareSettings{}
@@ -339,8 +341,7 @@ func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, prepared *statement, s
 		x.settings.applySteps(s, sql)
 	case v.Effects&lb.EffectDiscardAll != 0:
 		x.settings.noteDiscardAll(s)
-		x.statements.clear()
-		s.deallocated("")
+		x.dropStatement(s, "")
 		s.residue, s.inherited = s.residue&^residueSequences, s.inherited&^residueSequences
 	case v.Effects&lb.EffectResetAll != 0:
 		x.settings.noteResetAll(s)
@@ -355,17 +356,10 @@ func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, prepared *statement, s
 		if x.statements.hasRoom(len(sql)) {
 			st.sql = bytes.Clone(sql)
 		}
-		x.statements.set(v.Name, st)
-		s.undoVersions()
-		s.setVersion(v.Name, st.version)
-		s.redoVersions()
+		x.addStatement(s, st)
 		x.preparer(slot).describePrepared(st)
-	case v.Effects&lb.EffectDeallocate != 0 && v.Name != "":
-		x.statements.set(v.Name, nil)
-		s.deallocated(v.Name)
 	case v.Effects&lb.EffectDeallocate != 0:
-		x.statements.clear()
-		s.deallocated("")
+		x.dropStatement(s, v.Name)
 	}
 	if v.Effects&lb.EffectDDL != 0 {
 		x.env.CatalogChanged(sql)

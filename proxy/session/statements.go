@@ -124,7 +124,7 @@ type statements struct {
 
 	rejections []rejection
 	readOnly   bool // the session is read-only, so none of its statements can write
-	renames    bool // SQL in the current batch may create or drop prepared statements
+	renaming   renaming
 
 	known      map[string]*statement
 	unnamed    *statement
@@ -272,8 +272,12 @@ func (n *statements) set(name string, st *statement) {
 	}
 }
 
-// clear removes all named statements.
-func (n *statements) clear() {
+// drop removes the named statement, or all named statements if name is "".
+func (n *statements) drop(name string) {
+	if name != "" {
+		n.set(name, nil)
+		return
+	}
 	for _, st := range n.known {
 		n.countOut(st)
 	}
@@ -303,21 +307,6 @@ func (n *statements) forgetPortals() {
 		n.portals = nil
 	}
 	clear(n.portals)
-}
-
-// namedBy returns the names of the prepared statements that a query's PREPARE, EXECUTE or DEALLOCATE commands
-// refer to. Unless v.Name gives a single name, only the names of statements that the session has are
-// included.
-func (n *statements) namedBy(v *lb.Verdict) (names []string) {
-	if v.Name != "" {
-		return []string{v.Name}
-	}
-	for _, name := range v.Named {
-		if n.known[name] != nil {
-			names = append(names, name)
-		}
-	}
-	return names
 }
 
 // runsByName reports whether the query runs the named prepared statement with EXECUTE. The core prepares a
@@ -414,7 +403,7 @@ func (n *statements) setSchema(schema uint64) { n.schema = schema }
 // beginBatch is called before the first message of a batch is classified. It returns the sequence number of
 // the last change to the session's prepared statements.
 func (n *statements) beginBatch() uint64 {
-	n.renames = false
+	n.renaming = notRenaming
 	return n.lastChange()
 }
 

@@ -73,18 +73,25 @@ func endsAfter(queued []message, n int) bool {
 func (x *exchange) answerControl(messages []message, tag string) {
 	answer := make([]byte, 0, 64)
 	for i := range messages {
-		switch x.statements.confirm(messages[i].changeSeq); messages[i].typ {
-		case pgwire.Parse:
-			answer = pgwire.AppendEmpty(answer, pgwire.ParseComplete)
-		case pgwire.Bind:
-			answer = pgwire.AppendEmpty(answer, pgwire.BindComplete)
-		case pgwire.Describe:
-			answer = describeTxCommand(answer, messages[i].stmt)
-		case pgwire.Close:
-			answer = pgwire.AppendEmpty(answer, pgwire.CloseComplete)
-		case pgwire.Query, pgwire.Execute:
+		if answer = x.confirmControl(answer, &messages[i]); messages[i].runs() {
 			answer = pgwire.AppendCommandComplete(answer, tag)
 		}
 	}
 	x.toClient(None, answer)
+}
+
+// confirmControl confirms a message for a statement without parameters and rows. It appends the response, unless the
+// message runs the statement.
+func (x *exchange) confirmControl(answer []byte, m *message) []byte {
+	switch x.statements.confirm(m.changeSeq); m.typ {
+	case pgwire.Parse:
+		return pgwire.AppendEmpty(answer, pgwire.ParseComplete)
+	case pgwire.Bind:
+		return pgwire.AppendEmpty(answer, pgwire.BindComplete)
+	case pgwire.Describe:
+		return describeTxCommand(answer, m.stmt)
+	case pgwire.Close:
+		return pgwire.AppendEmpty(answer, pgwire.CloseComplete)
+	}
+	return answer
 }

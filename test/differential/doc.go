@@ -13,6 +13,11 @@
 // The monitor role is never a superuser. In the newcomer modes of these three tests, the database also lacks the event
 // trigger, like one that was created after pgproxy init.
 //
+// TestRenames draws pipelines that create, replace, drop and run two prepared statements, in SQL and in the protocol's own
+// messages. -seed and -random apply to it too.
+//
+// TestHousekeeping and TestRefusedBatches check the answers to a reset, to SET and to a failed transaction while the pool is full.
+//
 // TestTenants runs random transactions with setters, reads, savepoints, errors and writes for fifty concurrent clients,
 // while standbys are killed. Its direct sessions use a copy of the database. -seed and -random apply to it too.
 //

@@ -43,6 +43,7 @@ type scriptWriter struct {
 	lastID *int
 	rows   []int           // rows of the current transaction
 	named  map[string]bool // statements that are prepared under their own text as the name
+	hasSQL bool            // PREPARE has created the statement w
 }
 
 // drawScript draws a script whose rows have IDs above *lastID. If endless is true, it contains one endlessRead.
@@ -63,6 +64,15 @@ func (w *scriptWriter) insert() string {
 	*w.lastID++
 	w.rows = append(w.rows, *w.lastID)
 	return fmt.Sprintf("INSERT INTO entries VALUES (%d)", *w.lastID)
+}
+
+// replacedInsert returns the statements that give the name w to a new INSERT, and run it.
+func (w *scriptWriter) replacedInsert() (statements []string) {
+	if w.hasSQL {
+		statements = []string{"DEALLOCATE w"}
+	}
+	w.hasSQL = true
+	return append(statements, "PREPARE w AS "+w.insert(), "EXECUTE w")
 }
 
 func (w *scriptWriter) statement(inBlock bool) string {
@@ -89,6 +99,9 @@ func (w *scriptWriter) transaction(endless bool) {
 	block, end := w.IntN(2) == 0, ""
 	for range 1 + w.IntN(3) {
 		statements = append(statements, w.statement(block))
+	}
+	if w.IntN(4) == 0 {
+		statements = append(statements, w.replacedInsert()...)
 	}
 	if endless {
 		statements = slices.Insert(statements, w.IntN(len(statements)+1), endlessRead)

@@ -27,7 +27,6 @@ import (
 // An application runs statements in the way that is usual with its driver.
 type application struct {
 	alone, inTransaction func(statement string) error
-	reconnects           bool // it replaces a connection that has ended
 }
 
 // TestRefused checks that each driver can continue after pgproxy has refused a transaction or a SET.
@@ -74,39 +73,38 @@ func refuseAll(t *testing.T, operator *pcp.Client, config string) (resume func()
 
 func checkRefusals(t *testing.T, to target, operator *pcp.Client, config string, app application) {
 	const kept, refused = "INSERT INTO tried VALUES ('kept')", "INSERT INTO tried VALUES ('refused')"
-	refuse := func(run func(string) error, statement string) {
+	refuse := func(run func(string) error) {
 		t.Helper()
 		defer refuseAll(t, operator, config)()
-		if err := run(statement); err == nil {
-			t.Errorf("%s succeeds during a pause, want an error", statement)
-		} else if statement == refused && !strings.Contains(err.Error(), "57P03") {
-			t.Errorf("%s during a pause: %v, want 57P03", statement, err)
+		if err := run(refused); err == nil || !strings.Contains(err.Error(), "57P03") {
+			t.Errorf("%s during a pause: %v, want 57P03", refused, err)
 		}
 	}
 	must(t, app.alone("DELETE FROM tried"))
-	refuse(app.inTransaction, refused)
+	refuse(app.inTransaction)
 	must(t, app.inTransaction(kept))
-	refuse(app.inTransaction, refused)
+	refuse(app.inTransaction)
 	must(t, app.alone(kept))
-	refuse(app.alone, refused)
+	refuse(app.alone)
 	must(t, app.alone(kept))
-	refuse(app.alone, "SET search_path = other")
-	if err := app.inTransaction("UPDATE tried SET what = what"); (err == nil) != app.reconnects {
-		t.Errorf("the transaction after a refused SET returns %v, want success: %t", err, app.reconnects)
-	}
+	resume := refuseAll(t, operator, config)
+	err := app.alone("SET app.word = 'later'")
+	resume()
+	must(t, err)
+	must(t, app.inTransaction("INSERT INTO tried VALUES (current_setting('app.word'))"))
 	got, err := to.cluster.Primary().QueryValue(t.Context(), pgtest.AppDatabase, "SELECT string_agg(what, ' ') FROM tried")
-	if want := "kept kept kept"; got != want {
+	if want := "kept kept kept later"; got != want {
 		t.Errorf("the table has %q (%v), want %q", got, err, want)
 	}
 }
 
 var applications = map[string]func(*testing.T, target) application{
-	"pgx": func(t *testing.T, to target) application { return pgxApplication(t.Context(), to.connect(t), false) },
+	"pgx": func(t *testing.T, to target) application { return pgxApplication(t.Context(), to.connect(t)) },
 	"pgxpool": func(t *testing.T, to target) application {
 		pool, err := pgxpool.New(t.Context(), to.dsn())
 		must(t, err)
 		t.Cleanup(pool.Close)
-		return pgxApplication(t.Context(), pool, true)
+		return pgxApplication(t.Context(), pool)
 	},
 	"pgx in database/sql": sqlApplication("pgx"),
 	"pq":                  sqlApplication("postgres"),
@@ -115,11 +113,11 @@ var applications = map[string]func(*testing.T, target) application{
 	"psycopg pipeline":    psycopgApplication("pipeline"),
 	"node-postgres": func(t *testing.T, to target) application {
 		ask := dialog(t, to.command(t, nil, "node", "--no-deprecation", filepath.Join(nodePrograms(t), "refused.js")))
-		return application{ask("alone %s"), ask("transaction %s"), true}
+		return application{ask("alone %s"), ask("transaction %s")}
 	},
 	"psql": func(t *testing.T, to target) application {
 		ask := dialog(t, to.command(t, nil, to.tool("psql"), "-Xq"))
-		return application{ask("%s;\n\\echo :SQLSTATE"), ask("BEGIN; %s;\n\\set result :SQLSTATE\nCOMMIT;\n\\echo :result"), false}
+		return application{ask("%s;\n\\echo :SQLSTATE"), ask("BEGIN; %s;\n\\set result :SQLSTATE\nCOMMIT;\n\\echo :result")}
 	},
 }
 
@@ -129,7 +127,7 @@ type pgxDatabase interface {
 	Exec(context.Context, string, ...any) (pgconn.CommandTag, error)
 }
 
-func pgxApplication(ctx context.Context, db pgxDatabase, reconnects bool) application {
+func pgxApplication(ctx context.Context, db pgxDatabase) application {
 	run := func(on pgxDatabase, statement string) error {
 		_, err := on.Exec(ctx, statement)
 		return err
@@ -139,7 +137,6 @@ func pgxApplication(ctx context.Context, db pgxDatabase, reconnects bool) applic
 		inTransaction: func(statement string) error {
 			return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error { return run(tx, statement) })
 		},
-		reconnects: reconnects,
 	}
 }
 
@@ -163,7 +160,6 @@ func sqlApplication(driver string) func(*testing.T, target) application {
 				}
 				return tx.Commit()
 			},
-			reconnects: true,
 		}
 	}
 }
@@ -173,7 +169,7 @@ func psycopgApplication(style string) func(*testing.T, target) application {
 		script, err := filepath.Abs("python/refused.py")
 		must(t, err)
 		ask := dialog(t, to.command(t, nil, "/usr/bin/python3", script, style))
-		return application{ask("alone %s"), ask("transaction %s"), true}
+		return application{ask("alone %s"), ask("transaction %s")}
 	}
 }
 

@@ -22,10 +22,8 @@ def transaction(conn, style, sql):
 
 
 def main():
-    conn, sql = psycopg.connect(), ""
+    conn = psycopg.connect()
     for line in sys.stdin:
-        if conn.closed and sql.startswith("SET"):
-            conn = psycopg.connect()
         verb, sql = line.split(" ", 1)
         try:
             if verb == "transaction":
