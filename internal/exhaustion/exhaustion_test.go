@@ -3,6 +3,8 @@ package exhaustion
 import (
 	"context"
 	"net"
+	"os"
+	"syscall"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
@@ -34,5 +36,32 @@ func TestCaused(t *testing.T) {
 	})
 	if !Caused(byAddress) || !Caused(byName) {
 		t.Errorf("without a file descriptor: %v; by name: %v", byAddress, byName)
+	}
+}
+
+// TestNoPorts dials twice from a local address and port that only one connection can have. The kernel refuses the second
+// dial as it does when every port is in use.
+func TestNoPorts(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, Control: func(_, _ string, c syscall.RawConn) error {
+		return c.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1) })
+	}}
+	first, err := d.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer first.Close()
+	d.LocalAddr = first.LocalAddr()
+	_, noPort := d.Dial("tcp", l.Addr().String())
+	_, refused := net.Dial("tcp", pgtest.FreePort(t).Address())
+	foreignAddress := &net.OpError{Op: "listen", Err: os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)}
+	for err, want := range map[error]bool{noPort: true, exhaustiontest.ErrNoPorts: true, refused: false, foreignAddress: false, nil: false} {
+		if got := NoPorts(err); got != want || Caused(err) {
+			t.Errorf("NoPorts(%v) = %v and Caused = %v, want %v and false", err, got, Caused(err), want)
+		}
 	}
 }
