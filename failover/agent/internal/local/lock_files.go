@@ -4,7 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -15,43 +19,86 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
-// RemoveStaleLocks removes the lock files of a dead postmaster whose process ID is still in use. The ID may
-// belong to the unreaped postmaster itself, which in a container can last forever, or to another process of
-// the same user. PostgreSQL would mistake that process for a running postmaster and refuse to start
-// (CreateLockFile in miscinit.c).
+// RemoveStaleLocks removes the lock files of a dead postmaster that would keep PostgreSQL from starting (CreateLockFile
+// in miscinit.c). There are two kinds:
+//   - The process ID is still in use. It may belong to the unreaped postmaster itself, which in a container can last
+//     forever, or to another process of the same user, as after a boot.
+//   - The file has no process ID, because a power failure has lost its contents.
 //
-// Call RemoveStaleLocks only when no server process is left. If the ID is unused, it leaves the files to
-// PostgreSQL.
+// Call RemoveStaleLocks only when no server process is left. It leaves the other lock files to PostgreSQL.
 func (s *Server) RemoveStaleLocks(ctx context.Context, dir string) error {
 	path := pgproc.PIDFile(dir)
-	lock, err := datadir.ReadLockFile(path)
-	if lock.PID <= 0 || lock.DataDirectory == "" || syscall.Kill(lock.PID, 0) != nil {
+	own, err := datadir.ReadLockFile(path)
+	if err != nil {
 		return err
+	}
+	stale := s.staleSocketLocks(ctx, dir, own)
+	if disk.Exists(path) && obstructs(own) {
+		stale = append(stale, lockFile{path, own})
+	}
+	if len(stale) == 0 {
+		return nil
 	}
 	if err := s.checkNoListener(ctx); err != nil {
 		return err
 	}
-	if lock.SocketDirectory != "" {
-		socket := filepath.Join(lock.SocketDirectory, fmt.Sprintf(".s.PGSQL.%d.lock", lock.Port))
-		other, err := datadir.ReadLockFile(socket)
-		if err != nil {
+	for _, lock := range stale {
+		// A process or a changed file shows that another program is starting the server.
+		if there, err := pgproc.In(dir); err != nil || len(there) > 0 {
 			return err
 		}
-		if other.PID == lock.PID && other.DataDirectory == lock.DataDirectory {
-			if err := disk.Remove(socket); err != nil {
-				return err
-			}
+		if now, err := datadir.ReadLockFile(lock.path); now != lock.LockFile {
+			return err
+		}
+		s.log.Info("removing the stale lock file of a dead postmaster", "file", lock.path, "pid", lock.PID)
+		if err := disk.Remove(lock.path); err != nil {
+			return err
 		}
 	}
-	if now, err := datadir.ReadLockFile(path); now != lock {
-		// The file has changed, so another program is starting the server.
-		return err
+	return nil
+}
+
+// lockFile is the path and the content of a lock file.
+type lockFile struct {
+	path string
+	pgproc.LockFile
+}
+
+// obstructs reports whether PostgreSQL would refuse to replace an existing lock file.
+func obstructs(lock pgproc.LockFile) bool { return lock.PID == 0 || syscall.Kill(lock.PID, 0) == nil }
+
+// staleSocketLocks returns the obstructing lock files that the server in dir has left next to its Unix sockets. own is its
+// postmaster.pid, which names only the first directory and may be gone.
+func (s *Server) staleSocketLocks(ctx context.Context, dir string, own pgproc.LockFile) (stale []lockFile) {
+	// A start reports the errors of the configuration.
+	host, _ := s.Startup()
+	configured, _ := s.ConfiguredValue(ctx, slices.Concat(s.ConfigOption(), host.Options), "unix_socket_directories")
+	cfg, err := s.ConnConfig()
+	if err != nil {
+		return nil
 	}
-	if there, err := pgproc.In(dir); err != nil || len(there) > 0 {
-		return err
+	for _, socketDir := range append(strings.Split(configured, ","), cfg.Host, own.SocketDirectory) {
+		socket := filepath.Join(strings.Trim(socketDir, ` "`), fmt.Sprintf(".s.PGSQL.%d", cfg.Port))
+		lock, err := pgproc.ReadLockFile(socket + ".lock")
+		known := slices.ContainsFunc(stale, func(l lockFile) bool { return l.path == socket+".lock" })
+		if err != nil || known || !filepath.IsAbs(socket) || !obstructs(lock) {
+			continue
+		}
+		ofThisServer := lock.DataDirectory != "" && disk.Resolve(lock.DataDirectory) == disk.Resolve(dir)
+		if ofThisServer || lock.PID == 0 && abandoned(ctx, socket) {
+			stale = append(stale, lockFile{socket + ".lock", lock})
+		}
 	}
-	s.log.Info("removing the stale lock file of a dead postmaster", "pid", lock.PID)
-	return disk.Remove(path)
+	return stale
+}
+
+// abandoned reports whether it is certain that no process listens at a Unix socket.
+func abandoned(ctx context.Context, socket string) bool {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+	if err == nil {
+		conn.Close()
+	}
+	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, os.ErrNotExist)
 }
 
 // checkNoListener returns an error unless it is certain that no server listens at agent.connect. A server can
@@ -67,7 +114,7 @@ func (s *Server) checkNoListener(ctx context.Context) error {
 		return nil
 	} else if _, said := errors.AsType[*pgconn.PgError](err); !said {
 		// The server may be hanging, or the agent may be out of file descriptors.
-		return fmt.Errorf("postmaster.pid exists, and it is unknown whether that server is running: %w", err)
+		return fmt.Errorf("a lock file exists, and it is unknown whether that server is running: %w", err)
 	}
 	return errors.New("a server responds at agent.connect, but its processes are not visible: pgproxy must be able to see the processes of the local server")
 }

@@ -23,16 +23,16 @@ func (s *Server) logFile() string {
 
 // fatalMessagesSince returns the last three fatal messages that were written to the server log after the
 // given file offset. It skips lines that contain a string in ignore. If it finds no message, it returns a
-// reference to the server log.
-func (s *Server) fatalMessagesSince(size int64, ignore []string) string {
+// reference to the server log, and false.
+func (s *Server) fatalMessagesSince(size int64, ignore []string) (text string, found bool) {
 	content, err := os.ReadFile(s.logFile())
 	if err != nil || int64(len(content)) < size {
-		return "see the server log"
+		return "see the server log", false
 	}
 	if faults := fatalMessages(string(content[size:]), ignore); len(faults) > 0 {
-		return strings.Join(faults[max(0, len(faults)-3):], "; ")
+		return strings.Join(faults[max(0, len(faults)-3):], "; "), true
 	}
-	return "see the server log " + s.logFile()
+	return "see the server log " + s.logFile(), false
 }
 
 // fatalMessages returns the FATAL and PANIC messages in a server log, with their DETAIL and without the line

@@ -64,8 +64,13 @@ func (s *Server) Start(ctx context.Context) error {
 	// The server logs these messages for clients that connect during startup. They do not explain a failed
 	// start.
 	refusals := []string{"the database system is "}
+	var ctl *pgCtl
 	failed := func(err error) error {
-		err = fmt.Errorf("start server: %w; %s", err, s.fatalMessagesSince(logAt, refusals))
+		why, found := s.fatalMessagesSince(logAt, refusals)
+		if !found {
+			why = strings.TrimPrefix(ctl.output()+"; "+why, "; ")
+		}
+		err = fmt.Errorf("start server: %w; %s", err, why)
 		short := s.configuredShortages(ctx, s.ConfigOption())
 		if len(short) > 0 {
 			err = fmt.Errorf("%w; settings are too low for a standby: %v", err, short)
@@ -80,7 +85,7 @@ func (s *Server) Start(ctx context.Context) error {
 	}
 	s.CreateRuntimeDirectories()
 	s.cfg.BeforeStart(ctx)
-	ended, err := s.launch(ctx)
+	ctl, err := s.launch(ctx)
 	if err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	} else if err != nil {
@@ -91,8 +96,9 @@ func (s *Server) Start(ctx context.Context) error {
 	defer func() { _ = ForgetOwnOptions(dir) }()
 	// seen is true once the postmaster has been seen or pg_ctl has exited.
 	began, seen, limit := time.Now(), false, pidFileTimeout
-	if ended != nil {
-		limit = pgCtlTimeout
+	var ended <-chan struct{}
+	if ctl != nil {
+		ended, limit = ctl.ended, pgCtlTimeout
 	}
 	// A canceled start returns only when the postmaster can be found or will not appear. Otherwise the next step
 	// would take the server for stopped while pg_ctl starts it.
@@ -135,9 +141,28 @@ func (s *Server) Start(ctx context.Context) error {
 	})
 }
 
-// launch starts the server with agent.start_command, or else with pg_ctl and the host's usual options. The
-// returned channel is closed when pg_ctl exits. It is nil if agent.start_command was used.
-func (s *Server) launch(ctx context.Context) (ended <-chan struct{}, err error) {
+// pgCtl is a run of pg_ctl start.
+type pgCtl struct {
+	ended   chan struct{}   // closed when pg_ctl has exited
+	printed strings.Builder // complete once ended is closed
+}
+
+// output returns the last lines that pg_ctl has printed, after a start that has failed. c may be nil.
+func (c *pgCtl) output() string {
+	if c == nil {
+		return ""
+	}
+	select {
+	case <-c.ended:
+		return run.LastLines(c.printed.String(), 3)
+	case <-time.After(time.Second): // pg_ctl looks for the postmaster ten times per second.
+		return ""
+	}
+}
+
+// launch starts the server with agent.start_command, or else with pg_ctl and the host's usual options. The result is
+// nil if agent.start_command was used.
+func (s *Server) launch(ctx context.Context) (*pgCtl, error) {
 	if s.cfg.StartCommand != "" {
 		err := s.shell(ctx, s.cfg.StartCommand)
 		if err != nil && ctx.Err() == nil && s.Progress().StartupPID != 0 { // the command has a timeout of its own
@@ -169,17 +194,18 @@ func (s *Server) launch(ctx context.Context) (ended <-chan struct{}, err error) 
 	cmd := s.Command(context.WithoutCancel(ctx), "pg_ctl", args...)
 	// With a nil Env, the server would inherit the environment of pgproxy.
 	cmd.Env = append([]string{}, withOOMReset(host.Environment)...)
+	ctl := &pgCtl{ended: make(chan struct{})}
+	cmd.Stdout, cmd.Stderr = &ctl.printed, &ctl.printed // The postmaster writes to its log instead.
 	if err := run.With(run.NoPrivileges, cmd.Start); err != nil {
 		return nil, fmt.Errorf("run pg_ctl: %w", err)
 	}
-	done := make(chan struct{})
 	go func() {
-		defer close(done)
+		defer close(ctl.ended)
 		// The exit status is ignored, because pg_ctl also fails if the start merely takes longer than its
 		// timeout.
 		_ = cmd.Wait()
 	}()
-	return done, nil
+	return ctl, nil
 }
 
 // configuredShortages returns the settings that the configuration of a stopped standby sets lower than its
