@@ -165,7 +165,7 @@ test-versions: build runner ## run the failover tests on each PostgreSQL version
 # TestHostNeeds needs ICU, which conda-forge's builds of 14 and 16 lack.
 %/agent-tests:
 	PGPROXY_POSTGRES=$* $(GOTEST) $(QUICK) -skip '^TestRebuildCommand$(if $(wildcard $*/../conda-meta),|^TestHostNeeds$$)' \
-		./failover/agent ./failover/agent/internal/orphans ./failover/agent/internal/stream ./failover/agent/internal/synchronous $${COVER_TEST-}
+		./failover/agent ./failover/agent/internal/commits ./failover/agent/internal/orphans ./failover/agent/internal/stream ./failover/agent/internal/synchronous $${COVER_TEST-}
 
 include test/needs.mk
 

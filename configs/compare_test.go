@@ -33,7 +33,7 @@ var atOnce = strings.Fields(`
 	balance.redirects[].database balance.redirects[].application balance.redirects[].to balance.catalog_refresh
 	balance.cache_size balance.catalog_memory
 	failover.fence_after failover.restart_wait failover.start_wait failover.promote_wait failover.stop_wait
-	failover.tolerance failover.disk_wait failover.hung_after failover.slot_keep failover.restart_after_update
+	failover.tolerance failover.max_loss failover.disk_wait failover.hung_after failover.slot_keep failover.restart_after_update
 	failover.synchronous failover.synchronous_method failover.synchronous_standbys failover.synchronous_site failover.logical_slots
 	failover.patroni.urls failover.patroni.backend_urls failover.patroni.user failover.patroni.password_file
 	failover.patroni.ca_file failover.patroni.cert_file failover.patroni.key_file

@@ -11,15 +11,19 @@ import (
 
 	"github.com/goccy/go-yaml/ast"
 
+	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/hook"
+	"github.com/pgproxy/pgproxy/internal/timing"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
 var (
-	durationType = reflect.TypeFor[time.Duration]()
+	durationType  = reflect.TypeFor[time.Duration]()
+	lossLimitType = reflect.TypeFor[failover.LossLimit]()
 	// listTypes are strings that hold a YAML list, with its items separated by spaces.
 	listTypes = []reflect.Type{reflect.TypeFor[admission.Networks](), reflect.TypeFor[watchdog.AddressList]()}
 	plainKey  = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
@@ -105,6 +109,8 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 	switch {
 	case v.Type() == durationType:
 		d.duration(n, path, v)
+	case v.Type() == lossLimitType:
+		d.lossLimit(n, path, v)
 	case slices.Contains(listTypes, v.Type()):
 		var list []string
 		d.sequence(n, path, reflect.ValueOf(&list).Elem())
@@ -337,6 +343,24 @@ func (d *decoder) duration(n ast.Node, path string, v reflect.Value) {
 		return
 	}
 	v.SetInt(int64(value))
+}
+
+// lossLimit decodes failover.max_loss. It rejects 0, which a reader could take for "no loss" or for "no limit".
+func (d *decoder) lossLimit(n ast.Node, path string, v reflect.Value) {
+	var text string
+	if _, scalar := n.(ast.ScalarNode); scalar {
+		text = n.GetToken().Value
+	}
+	switch limit, err := parseDuration(text); {
+	case text == cluster.UnlimitedLoss:
+		v.SetInt(0)
+	case err != nil:
+		d.fault(path, "want a duration such as 30s or 5m, or %s, got %s", cluster.UnlimitedLoss, kindOf(n))
+	case limit < timing.LeastMaxLoss:
+		d.fault(path, "want at least %v, or %s; to lose no commit, set failover.synchronous", timing.LeastMaxLoss, cluster.UnlimitedLoss)
+	default:
+		v.SetInt(int64(limit))
+	}
 }
 
 // kindOf describes a node for an error message, for example as "a list".

@@ -369,6 +369,10 @@ failover:
   # this. It does not apply to crashes, to standbys or to `mode: external`. Range: 0 to
   # 10s; 0 gives the fastest failover.
   tolerance: 3s
+  # The longest span of commits that pgproxy gives up by itself. If every asynchronous standby may
+  # lack more, a failover waits for the primary or an operator. A returning server that has more
+  # is quarantined instead of rewound. Range: at least 5s, or `unlimited`.
+  max_loss: 1m
   # How long a member can be without a majority before its agent restarts the local primary as a
   # standby. It outlasts `tolerance` in any case. Right after pgproxy starts, `start_wait` is added
   # to it. Range: 1s to 24h.
@@ -379,11 +383,11 @@ failover:
   # Whether pgproxy restarts this host's server after a minor update of PostgreSQL has replaced its
   # program. With false, the problem `server_outdated` asks for `pgproxy restart`.
   restart_after_update: true
-  # How long pgproxy waits for the last primary when the whole cluster starts, or when all
-  # standbys are far behind. In a new cluster, it is also the time that a starting server gets
-  # before pgproxy chooses the first primary without it. A starting member waits as long for a
-  # missing member that may have taken over. Range: 0 to 24h; 0 also ends the wait of 24 hours
-  # that keeps a lost site from starting a second primary after a takeover.
+  # How long pgproxy waits for the last primary when all standbys are far behind, or when the
+  # whole cluster has started and elected a leader. In a new cluster, it is also the time that a
+  # starting server gets before pgproxy chooses the first primary without it. A starting member
+  # waits as long for a missing member that may have taken over. Range: 0 to 24h; 0 also ends the
+  # wait of 24 hours that keeps a lost site from starting a second primary after a takeover.
   start_wait: 1m
   # How long a promotion may make no progress. pgproxy then tries another standby that has as much
   # WAL, and the first standby must be rebuilt. Range: 1s to 24h.

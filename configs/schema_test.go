@@ -126,6 +126,8 @@ func (g schemaGenerator) ofType(typ reflect.Type, path string) *schema {
 		return &schema{AllOf: []*schema{{Ref: "#/properties/" + section}}}
 	case typ == durationType: // Only the number 0 needs no unit.
 		return &schema{Type: []string{"string", "integer"}, Pattern: goDuration + "|" + postgresTime.String(), Minimum: "0", Maximum: "0"}
+	case typ == lossLimitType:
+		return &schema{Type: "string", Pattern: "^unlimited$|" + goDuration + "|" + postgresTime.String()}
 	case byteSizeKeys[path]:
 		return &schema{Type: []string{"string", "integer"}, Pattern: postgresSize.String()}
 	case slices.Contains(listTypes, typ):

@@ -3,6 +3,7 @@ package configs
 import (
 	"strings"
 	"testing"
+	"time"
 )
 
 // TestTimersThatDoNotFit checks that a lease that is too short for an election gets a warning and no error, because
@@ -23,5 +24,22 @@ watchdog:
 	}
 	if f := Parse("f", []byte(file+"  lease: 10s\n")); len(f.Faults)+len(f.Warnings) > 0 {
 		t.Errorf("with the advised lease: got the errors %v and the warnings %v, want none", f.Faults, f.Warnings)
+	}
+}
+
+func TestMaxLoss(t *testing.T) {
+	for value, want := range map[string]string{
+		"5s": "5s", "2h": "2h0m0s", "unlimited": "0s",
+		"0": "want at least 5s, or unlimited", "4s": "want at least 5s, or unlimited",
+		"-1": "want a duration", "1MB": "want a duration", "off": "want a duration", "[1m]": "want a duration",
+	} {
+		f := Parse("f", []byte("backends: [{name: h1, address: '10.0.0.1:5432'}]\nfailover: {max_loss: "+value+"}\n"))
+		got := f.Faults.Error()
+		if len(f.Faults) == 0 {
+			got = time.Duration(f.Config.Failover.MaxLoss).String()
+		}
+		if got != want && !strings.HasPrefix(got, "f:2:12: failover.max_loss: "+want) {
+			t.Errorf("max_loss: %s gives %q, want %q", value, got, want)
+		}
 	}
 }

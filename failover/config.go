@@ -49,12 +49,20 @@ const (
 	SiteOther SynchronousSite = "other" // only standbys outside the primary's site confirm commits
 )
 
+// LossLimit is the value of failover.max_loss. The zero value sets no limit, and is written as "unlimited".
+type LossLimit time.Duration
+
+// String returns the limit as it is written in the configuration.
+func (l LossLimit) String() string { return cluster.DescribeMaxLoss(time.Duration(l)) }
+
 // Config is the failover section of the configuration file.
 type Config struct {
 	Mode    Mode            `yaml:"mode"`
 	Patroni *patroni.Config `yaml:"patroni"` // required by ModePatroni
 	// Tolerance is how long a host or the network may be silent without any consequence for the primary's clients.
 	Tolerance time.Duration `yaml:"tolerance"`
+	// MaxLoss is the longest span of commits that a failover, a rewind or a rebuild gives up without an operator.
+	MaxLoss LossLimit `yaml:"max_loss"`
 	// FenceAfter is how long a member may be without a majority before its agent fences the local primary,
 	// that is, restarts it as a standby. A primary on a DRBD disk is not fenced.
 	FenceAfter  time.Duration `yaml:"fence_after"`
@@ -101,6 +109,7 @@ func Default() Config {
 	return Config{
 		Mode:        ModeManaged,
 		Tolerance:   timing.DefaultTolerance,
+		MaxLoss:     LossLimit(time.Minute),
 		FenceAfter:  10 * time.Second,
 		RestartWait: 5 * time.Second,
 		StartWait:   time.Minute,

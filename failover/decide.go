@@ -49,6 +49,8 @@ type Input struct {
 	RestartWait, PromoteWait, StopWait, DiskWait, HungAfter, Drain time.Duration
 	// Tolerance is the leader's failover.tolerance. Decisions use State.Tolerance instead.
 	Tolerance time.Duration
+	// MaxLoss is the leader's failover.max_loss, or 0 for no limit. Decisions use State.MaxLoss instead.
+	MaxLoss time.Duration
 }
 
 // timers returns the durations that follow from the leader's settings.
@@ -138,6 +140,7 @@ func Decide(in Input) Decision {
 // steps lists the parts of Decide in the order in which they run.
 var steps = []func(*pass){
 	releaseAgentWork,
+	recordMaxLoss,
 	handleImpostors,
 	recordOutageStart,
 	quarantineRestoredPrimary,
@@ -168,6 +171,7 @@ var steps = []func(*pass){
 	quarantineForeignSystems,
 	quarantineFalsePrimaries,
 	markDivergedTimelines,
+	quarantineKeptCommits,
 	quarantineStandbysAhead,
 	quarantineDivergedStandbys,
 	finishStandbyRestart,

@@ -102,7 +102,7 @@ func (p *pass) resumesFromFence(old *cluster.Backend) bool {
 	wait := p.in.RestartWait + timing.AgentStart
 	// Wait longer for a server that is starting, because it is replaying WAL that may exist on no other
 	// server.
-	if l.Server == cluster.ServerStarting {
+	if l.ServerIs(cluster.ServerStarting, cluster.ServerBusy) {
 		wait = max(wait, p.in.StartWait)
 	}
 	return p.withoutProgress(old.Name, p.in.Now.Sub(p.in.Known.Fenced)) < wait
@@ -187,8 +187,8 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 	if p.isRestarting(old) {
 		return cause.Quote("it is being started again")
 	}
-	if p.mayBeBooting(old) && !p.standbyHasAllWAL(old) && !p.restored(old) {
-		return cause.Quote(fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait))
+	if why := p.awaitsStart(old); why != nil {
+		return why
 	}
 	if o, ok := p.readyObservation(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {
 		// The old primary now runs as a standby and can itself be promoted.
@@ -229,29 +229,15 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 	}
 	_, tried := p.sinceRestartAllowed()
 	needsStopFirst := l.ServerIs(cluster.ServerPrimary, cluster.ServerHung) && !tried
+	stopsFirst := p.views[old.Name].down && needsStopFirst
+	if why := p.allBeyondMaxLoss(*best, candidates); why != nil && !stopsFirst {
+		return why
+	}
 	returns := p.views[old.Name].down && old.Status != cluster.StatusDetached && !needsStopFirst
 	if lag, _ := p.excessiveLag(*best, candidates, old, false); lag != "" && returns && p.lostFor(old) < p.in.StartWait {
 		return cause.Quote(fmt.Sprintf("it has %v to come back: %s", p.in.StartWait, lag))
 	}
 	return nil
-}
-
-// mayBeBooting reports whether the primary may still be starting after a power failure: the members have just started, a
-// majority has not seen it yet, and no takeover has given up its host (S4).
-func (p *pass) mayBeBooting(old *cluster.Backend) bool {
-	return p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.leftBehind(old)
-}
-
-// allStartedRecently reports whether all reachable members started less than start_wait ago, as after a power
-// failure. The servers may then be starting too, and the last acknowledged commits may exist only on the
-// primary. Witnesses are ignored because they may have a separate power supply.
-func (p *pass) allStartedRecently() bool {
-	for member, r := range p.in.Reports {
-		if p.in.present(member) && !r.Witness && r.Up >= p.in.StartWait {
-			return false
-		}
-	}
-	return true
 }
 
 // standbyHasAllWAL reports whether the old primary was shut down cleanly and a promotable standby has all of

@@ -80,6 +80,9 @@ func finishDetachPhase(p *pass) {
 		p.chooseDiskOwner(o)
 		return
 	}
+	if p.yieldsToStart(p.state.Backend(o.Old)) {
+		return
+	}
 	late := p.timeInPhase() >= detachWait && p.in.Now.Sub(p.in.Since) >= detachWait
 	catchUp := p.awaitedCatchUp(o)
 	// A standby that has not fetched the WAL in time has to detach again, because it may be the synchronous one.
@@ -110,6 +113,11 @@ func finishDetachPhase(p *pass) {
 	_, tried := p.sinceRestartAllowed()
 	reported := p.detachedCandidates(o)
 	best, why := p.choose(reported, o.Old)
+	if best != nil {
+		if why = p.beyondMaxLoss(best.name, best.end); why != nil {
+			best = nil
+		}
+	}
 	if best != nil && p.beginLimitedCatchUp(best, reported, o) {
 		return
 	}
@@ -275,13 +283,18 @@ func abandonFailedCandidate(p *pass) {
 		p.abandonFallbackStandby(b, why, slow)
 		return
 	}
+	var beyondLimit *cause.Cause
 	for i := range p.state.Backends {
 		other := &p.state.Backends[i]
 		if other.Name == b.Name || other.Name == o.Old {
 			continue
 		}
 		allowed := other.Preference.Promotable() || other.Name == p.acceptedStandby()
-		if allowed && p.mayBecomePrimary(other) && p.canReplaceCandidate(o, other, slow) {
+		if !allowed || !p.mayBecomePrimary(other) || !p.canReplaceCandidate(o, other, slow) {
+			continue
+		}
+		// The candidate would be rebuilt, and may have the only copy of the commits that other lacks.
+		if beyondLimit = p.beyondMaxLoss(other.Name, p.agentReport(other).End); beyondLimit == nil {
 			p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why})
 			return
 		}
@@ -299,6 +312,8 @@ func abandonFailedCandidate(p *pass) {
 	p.wait("%s: %s cannot be promoted (%s), and no other server can be", o.Kind, b.Name, why)
 	if o.Kind == cluster.MajorUpgrade { // This problem also allows promote --accept-loss.
 		p.setNotReplaced(p.state.Backend(o.Old), cause.NotReplaced, &cause.Cause{Code: cause.OnlyCopy, Standby: b.Name, Inner: cause.Quote(why)})
+	} else if beyondLimit != nil {
+		p.setNotReplaced(p.state.Backend(o.Old), cause.NotReplaced, beyondLimit)
 	}
 }
 

@@ -58,7 +58,7 @@ func updateProblems(p *pass) {
 			continue
 		}
 		for _, known := range p.state.Problems {
-			if known.Backend != b.Name || known.Kind == cluster.ProblemNotAdopted {
+			if known.Backend != b.Name || known.Kind == cluster.ProblemNotAdopted || known.Kind == cluster.ProblemCommitsKept {
 				continue
 			}
 			if !slices.ContainsFunc(found, known.Same) && p.absentFor(known) >= clearDelayFor(known.Kind) {
@@ -275,8 +275,14 @@ func reportBlockedFailover(p *pass) {
 			p.setNotReplaced(old, cause.NotReplaced, &cause.Cause{Code: cause.Both, Inner: &cause.Cause{Code: cause.Restored}, Next: why})
 		}
 	}
-	old := p.state.Backend(p.state.Primary)
+	old := p.state.Backend(p.state.LastPrimary())
 	if old == nil || !p.mayIntervene() {
+		return
+	}
+	if old.Name == p.state.Former { // Only this obstacle lasts after a failover was given up, or the server was detached.
+		if why := p.whyNoFailover(old); old.DownOrDetached() && why.Is(cause.BeyondMaxLoss) {
+			p.setNotReplaced(old, cause.NotReplaced, why)
+		}
 		return
 	}
 	lost := old.Status == cluster.StatusDown || p.cannotServeWrites(old)

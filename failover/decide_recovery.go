@@ -12,6 +12,7 @@ func beginRebuilds(p *pass) {
 	for _, b := range p.activeBackends() {
 		switch l := p.agentReport(b); {
 		case l == nil || b.Name == p.state.Primary || p.state.Forsaken(b.Name):
+		case p.mayHaveKeptCommits(b, l):
 		case b.Rebuild && !p.awaitsFirstRebuild(b):
 			p.propose(cluster.Command{Kind: cluster.KindRecover, Backend: b.Name, Reason: "it is marked to be rebuilt"})
 		case !b.Rebuild && l.WantsRebuild != "" && l.Recovery == 0:

@@ -27,7 +27,7 @@ func markBackendsDown(p *pass) {
 
 // expectedToBeDown reports whether the status of b already explains why its server does not run.
 func (p *pass) expectedToBeDown(b *cluster.Backend) bool {
-	keptStopped := p.restored(b) || p.state.Forsaken(b.Name)
+	keptStopped := p.restored(b) || p.state.Forsaken(b.Name) || p.state.KeepsCommits(b.Name)
 	return keptStopped || p.hasNoServer(b) || p.state.Restarting(b.Name)
 }
 
@@ -330,7 +330,8 @@ func markStandbysUp(p *pass) {
 			}
 			continue
 		}
-		if b.Rebuild || p.state.Restarting(b.Name) {
+		readByOperator := p.state.KeepsCommits(b.Name) && !streamsOn(o, p.state.Timeline)
+		if b.Rebuild || p.state.Restarting(b.Name) || readByOperator {
 			continue
 		}
 		if b.Status == cluster.StatusUp || p.followsPrimary(b, o) {

@@ -97,7 +97,7 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 		State: &s.state, Self: "m1", Voters: []string{"m1", "m2", "m3"},
 		Mode: ModeManaged, Retries: 1, Interval: time.Second, Timeout: time.Second, StartWait: time.Minute,
 		RestartWait: 5 * time.Second, PromoteWait: 30 * time.Second, StopWait: 10 * time.Second, DiskWait: 10 * time.Second, HungAfter: 3 * time.Second, Drain: time.Second,
-		BarrierPassed: d.HasArg("barrier-passed"),
+		BarrierPassed: d.HasArg("barrier-passed"), MaxLoss: s.state.MaxLoss,
 	}
 	if d.HasArg("pair") {
 		in.Voters = in.Voters[:2]
@@ -217,6 +217,15 @@ func (s *script) operator(t *testing.T, d *datadriven.TestData) string {
 		case "marks": // a standby has replayed and flushed a position
 			end := cluster.LSN(atoi(t, w[2]))
 			c.Kind, c.Expect, c.Marks = cluster.KindMarks, s.state.Epoch, &cluster.Marks{Replicated: end, Flushed: map[string]cluster.LSN{w[1]: end}}
+		case "max-loss":
+			c.Kind, c.MaxLoss = cluster.KindMaxLoss, seconds(t, w[1])
+		case "commits": // each word is a batch, END@SINCE, and the commit clock shows one hour
+			commits := &cluster.Commits{Seen: time.Hour, Until: time.Hour}
+			for _, batch := range w[1:] {
+				end, since, _ := strings.Cut(batch, "@")
+				commits.Batches = append(commits.Batches, cluster.Batch{End: cluster.LSN(atoi(t, end)), Since: seconds(t, since)})
+			}
+			c.Kind, c.Expect, c.Marks = cluster.KindMarks, s.state.Epoch, &cluster.Marks{Commits: commits}
 		case "takeover", "manual-takeover": // m1 continues without the named members
 			c.Kind, c.Takeover = cluster.KindTakeover, &cluster.Takeover{Member: "m1", Off: w[1:], Manual: w[0] != "takeover"}
 		case "advance":

@@ -226,6 +226,7 @@ func (r *Reconciler) input(since time.Time) Input {
 		Mode: cfg.Mode, Retries: settings.Retries, Interval: settings.Interval, Timeout: settings.Timeout, Lease: settings.Lease,
 		StartWait: cfg.StartWait, RestartWait: cfg.RestartWait, PromoteWait: cfg.PromoteWait,
 		StopWait: cfg.StopWait, DiskWait: cfg.DiskWait, HungAfter: cfg.HungAfter, Drain: settings.Drain, Tolerance: cfg.Tolerance,
+		MaxLoss: time.Duration(cfg.MaxLoss),
 	}
 	if o := in.State.Operation; o.BarrierBegun() {
 		in.BarrierPassed, _ = r.watchdog.BarrierPassed(o)
@@ -289,7 +290,8 @@ func logLevel(c cluster.Command) slog.Level {
 		cluster.KindRecover, cluster.KindRecovered, cluster.KindSetFailover, cluster.KindFormat, cluster.KindPause, cluster.KindLoss, cluster.KindFault,
 		cluster.KindSessionsEnded, cluster.KindWALGivenUp, cluster.KindCrashed, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys, cluster.KindResumeStrict, cluster.KindHost,
 		cluster.KindCatchUp, cluster.KindSites, cluster.KindOutbox, cluster.KindMarks,
-		cluster.KindClaim, cluster.KindShare, cluster.KindReversed, cluster.KindLogical, cluster.KindForgetSlots, cluster.KindTolerance, cluster.KindSilences:
+		cluster.KindClaim, cluster.KindShare, cluster.KindReversed, cluster.KindLogical, cluster.KindForgetSlots, cluster.KindTolerance, cluster.KindSilences,
+		cluster.KindMaxLoss:
 	case cluster.KindRestart, cluster.KindRestartStandby:
 		if c.Off && c.Reason != "" {
 			return slog.LevelWarn
@@ -298,7 +300,7 @@ func logLevel(c cluster.Command) slog.Level {
 		if !c.Off {
 			return slog.LevelError
 		}
-	case cluster.KindAcceptLoss, cluster.KindImpostor, cluster.KindTakeover, cluster.KindRestored, cluster.KindDowngrade:
+	case cluster.KindAcceptLoss, cluster.KindImpostor, cluster.KindTakeover, cluster.KindRestored, cluster.KindDowngrade, cluster.KindDamaged:
 		return slog.LevelWarn
 	case cluster.KindGuarantee:
 		if c.Chosen != nil && len(c.Chosen.Names) == 0 {

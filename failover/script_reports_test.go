@@ -133,6 +133,8 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 		r.Config = "old"
 	case "version":
 		r.Version = w[1]
+	case "first-leader": // the member has had its first leader for this many seconds
+		r.Leaderless = r.Up - seconds(t, w[1])
 	case "young":
 		r.Up = time.Second
 	default:
@@ -305,6 +307,12 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 		switch key {
 		case "clean":
 			l.Clean = true
+		case "untried":
+			l.Untried = true
+		case "keeps":
+			l.Keeps = "has commits that the cluster lacks"
+		case "expendable":
+			l.Expendable = true
 		case "mismatches":
 			l.Unmet = make([]cluster.HostNeed, atoi(t, value))
 		case "defect": // the server could not become the primary, or with a value, could not follow that backend
@@ -409,7 +417,7 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 		case "ahead": // this standby has WAL that the primary has lost
 			l.Comparison.Ahead = value
 		case "files": // the end of the WAL in a standby's files
-			l.WAL = &cluster.WALExtent{High: cluster.LSN(atoi(t, value))}
+			l.WAL = &cluster.WALExtent{Timeline: l.Timeline, High: cluster.LSN(atoi(t, value))}
 		case "commits-wait":
 			l.Waiting = s.state.Guarantee.ID
 		case "no-hot-standby":

@@ -29,7 +29,8 @@ type serverInfo struct {
 	// reconnected to its primary.
 	received    cluster.LSN
 	replayed    cluster.LSN
-	replayedAll bool // see cluster.Vitals
+	replayedAll bool   // see cluster.Vitals
+	ended       uint64 // see cluster.Run
 	// checkpoint is the latest checkpoint of a primary that has started without recovery, and otherwise 0.
 	checkpoint cluster.LSN
 	// xactAge is the age of the last replayed commit in seconds, or -1 if there is none. It depends on the
@@ -150,8 +151,14 @@ func prepareFactsSQL(wal func(column string) string) string {
 	CASE WHEN pg_is_in_recovery() THEN
 		(SELECT string_agg(pid::text, ' ') FROM pg_stat_activity WHERE wait_event_type = 'Lock' HAVING bool_or(backend_type = 'startup')) END,
 	` + wal(`CASE WHEN pg_last_wal_replay_lsn() IS NULL THEN (SELECT checkpoint_lsn FROM pg_control_checkpoint()) END`) + `,
-	` + wal(replayedAllSQL)
+	` + wal(replayedAllSQL) + `,
+	` + wal(endedSQL)
 }
+
+// endedSQL is an SQL expression for the number of transaction IDs that a primary has finished with. Unlike the WAL position,
+// it does not change in a checkpoint or a vacuum. The statement's snapshot precedes that position.
+const endedSQL = `CASE WHEN NOT pg_is_in_recovery() THEN
+		txid_snapshot_xmax(txid_current_snapshot()) - (SELECT count(*) FROM txid_snapshot_xip(txid_current_snapshot())) END`
 
 // replayedAllSQL is an SQL expression that is true if a standby has no WAL left to replay. The positions differ for good if
 // the primary has failed in the middle of a record, so it also checks whether replay waits for more WAL.
@@ -256,6 +263,9 @@ func parseServerInfo(r *row) *serverInfo {
 		f.lockWaiters = append(f.lockWaiters, uint32(r.parseUint(pid, 32)))
 	}
 	f.checkpoint, f.replayedAll = r.lsn(), r.text() == "t"
+	if ended := r.text(); ended != "" {
+		f.ended = r.parseUint(ended, 64)
+	}
 	switch {
 	case len(r.values) > 0: // only prepareWithoutWALSQL has another column
 		if f.noPositions = "a WAL function is unavailable"; r.text() == "f" {
@@ -289,6 +299,7 @@ const maxCheckpointRecord = 256
 // run describes the WAL of a primary. Recovery has ended at the last complete record. A server that has needed no
 // recovery had a checkpoint as its last record.
 func (f *serverInfo) run() (r cluster.Run) {
+	r.Ended = f.ended
 	if end := max(f.replayed, f.checkpoint); end > 0 {
 		r.Origin = end + maxCheckpointRecord
 	}

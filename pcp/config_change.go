@@ -100,10 +100,17 @@ func (s *Server) changeConfig(ctx context.Context, r *request) error {
 	if len(next.Changed) == 0 {
 		return r.out.endUnchanged("the shared configuration already has these values; nothing was changed")
 	}
-	// An absent member of release 1.2.0 would not object, and could not apply the configuration when it returns.
-	for _, key := range []string{"failover.tolerance", "failover.restart_after_update"} {
-		if _, set := next.Values[key]; set && s.deps.Cluster.State().Format < cluster.Release130 {
-			return conflict("%s requires all members to run release 1.3.0 or later; see pgproxy watchdog", key)
+	// An absent member of an earlier release would not object, and could not apply the configuration when it returns.
+	for _, k := range []struct {
+		key, release string
+		level        int
+	}{
+		{"failover.tolerance", "1.3.0", cluster.Release130},
+		{"failover.restart_after_update", "1.3.0", cluster.Release130},
+		{"failover.max_loss", "1.5.0", cluster.Release150},
+	} {
+		if _, set := next.Values[k.key]; set && s.deps.Cluster.State().Format < k.level {
+			return conflict("%s requires all members to run release %s or later; see pgproxy watchdog", k.key, k.release)
 		}
 	}
 	if err := s.checkEverywhere(ctx, r, next); err != nil {

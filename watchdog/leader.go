@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
@@ -20,7 +21,7 @@ const (
 	// stallCheck is how often the leader looks for a hanging write of its own.
 	stallCheck = 250 * time.Millisecond
 	// writeInterval is how often the leader commits an empty entry to detect a hung disk.
-	writeInterval = 3 * time.Second
+	writeInterval = timing.MarksInterval
 )
 
 // leadership holds the leader's state for one Raft term. It is discarded when this member stops being the

@@ -135,6 +135,9 @@ func (w *Watchdog) report() cluster.Report {
 		r = w.deps.Report()
 	}
 	r.Member, r.Witness, r.Format, r.Epoch = w.deps.Name, w.deps.Witness, cluster.Format, epoch
+	if r.Leaderless = r.Up; w.readyAt.Load() != nil {
+		r.Leaderless = max(r.Up-time.Since(*w.readyAt.Load()), 0)
+	}
 	r.MemberLinks, r.Silences = w.Links(), w.reportedSilences()
 	keys := map[string]string{"watchdog.lease": w.timers.Lease().String()}
 	if w.config().partnerOf(w.deps.Name) != nil {
@@ -179,7 +182,10 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked suspend.Instant) {
 	}
 	w.mu.Unlock()
 	if known {
-		w.readyOnce.Do(func() { close(w.ready) })
+		w.readyOnce.Do(func() {
+			w.readyAt.Store(new(time.Now()))
+			close(w.ready)
+		})
 	}
 	if after != before {
 		w.leaseChanged.Notify()
@@ -277,7 +283,7 @@ func (l *leadership) primaryInDoubt(q leaseRequest) bool {
 		return false
 	}
 	unused := q.Lapsed || b.Status == cluster.StatusDown
-	probe := l.probeOfPrimary(s)
+	probe := probeOfPrimary(s, l.connectedReports())
 	if s.AheadAtStart(probe) != "" || unused && !probe.Ready && s.Marks.Replicated > 0 && time.Since(l.since) < l.w.timers.FirstPrimaryProbe() {
 		return true
 	}

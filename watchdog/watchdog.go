@@ -128,9 +128,10 @@ type Watchdog struct {
 	strandedAt sync.Map
 	ready      chan struct{}
 	readyOnce  sync.Once
-	failed     chan error    // first fatal error, which ends Run
-	nudged     chan struct{} // wakes requestLeases; capacity 1
-	seq        atomic.Uint64 // sequence number of the last report from this process
+	readyAt    atomic.Pointer[time.Time] // when ready was closed
+	failed     chan error                // first fatal error, which ends Run
+	nudged     chan struct{}             // wakes requestLeases; capacity 1
+	seq        atomic.Uint64             // sequence number of the last report from this process
 	// cancelSlots maps a member's name to a chan struct{} that limits the concurrent cancel calls to that
 	// member.
 	cancelSlots sync.Map

@@ -124,6 +124,18 @@ groups:
         annotations:
           summary: "A standby has replaced the DRBD server, and the disk of {{ $labels.backend }} is unused"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#disk_aside
+      - alert: PgproxyCommitsKept
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="commits_kept"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.backend }} is quarantined with commits that the cluster lacks"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#commits_kept
+      - alert: PgproxyDamaged
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="damaged"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.backend }} has returned damaged data"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#damaged
       - alert: PgproxyImpostor
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="impostor"}) == 1
         labels: {severity: warning}

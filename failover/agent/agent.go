@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/archive"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/commits"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
@@ -67,6 +68,7 @@ type Agent struct {
 	stream      *stream.Keeper
 	orphans     orphans.Keeper
 	update      *update.Keeper
+	commits     *commits.Keeper
 	work        *workWatch
 
 	// These topics belong to the loop and its steps. Each owns its fields, and points back to the Agent.
@@ -249,6 +251,7 @@ func (a *Agent) Local() *cluster.Local {
 	a.upgrade.report(&l)
 	a.restorer.report(&l)
 	a.update.Report(&l)
+	a.commits.Report(&l)
 	l.Shared = a.shared.Report()
 	if l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby {
 		l.Logical = a.logical.Report()
@@ -306,6 +309,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.background.Go(func() { a.update.Run(ctx) })
 	if a.deps.Managed {
 		a.background.Go(func() { a.stream.Run(ctx) })
+		a.background.Go(func() { a.commits.Run(ctx) })
 		a.background.Go(func() { a.readiness.run(ctx) })
 		a.background.Go(func() { a.orphans.Run(ctx, a.server.Conn, a.log) })
 		a.timelines.Load()

@@ -22,18 +22,18 @@ func (a *Agent) reportLoss(ctx context.Context, t *task) {
 	if a.deps.Loss == nil {
 		return
 	}
-	left, ok := cluster.LeftAt(a.deps.State().History, t.timeline)
-	if !ok {
+	state := a.deps.State()
+	left, onHistory := cluster.LeftAt(state.History, t.timeline)
+	switch own, err := a.ownWALExtent(ctx); {
+	case t.timeline == 0, err == nil && own.SystemID != state.SystemID && own.SystemID != state.Replaced:
+		a.reportUnknownLoss(cause.OldDataGone)
+		return
+	case !onHistory:
 		a.deps.Loss(nil, fmt.Sprintf("the primary's timeline history does not contain timeline %d", t.timeline))
 		return
-	}
-	// Files that end before the fork are not those that the server had as the primary.
-	if own, err := a.ownWALExtent(ctx); err == nil && (own.High < left || own.SystemID != a.deps.State().SystemID) {
-		if why := (&cause.Cause{Code: cause.OldWALGone, Backend: a.deps.Backend}); a.deps.LossUnknown != nil {
-			a.deps.LossUnknown(why)
-		} else {
-			a.deps.Loss(nil, why.String())
-		}
+	case err == nil && (own.High < left || own.SystemID != state.SystemID):
+		// These files are not those that the server had as the primary.
+		a.reportUnknownLoss(cause.OldWALGone)
 		return
 	}
 	loss, err := a.readLoss(ctx, t.timeline, left)
@@ -44,6 +44,18 @@ func (a *Agent) reportLoss(ctx context.Context, t *task) {
 	}
 	a.log.Info("discarding WAL that the current primary never received", "transactions", loss.Transactions, "bytes", loss.Bytes)
 	a.deps.Loss(&loss, "")
+}
+
+// reportUnknownLoss reports why the discarded WAL cannot be summarized.
+func (a *Agent) reportUnknownLoss(code cause.Code) {
+	if a.deps.State().Format < cluster.Release150 {
+		code = cause.OldWALGone // Earlier releases have no text for OldDataGone.
+	}
+	if why := (&cause.Cause{Code: code, Backend: a.deps.Backend}); a.deps.LossUnknown != nil {
+		a.deps.LossUnknown(why)
+	} else {
+		a.deps.Loss(nil, why.String())
+	}
 }
 
 // readLoss summarizes this server's WAL on the given timeline after the fork position.

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/archive"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/commits"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/logical"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
@@ -63,6 +64,7 @@ func (a *Agent) addKeepers() {
 		Local: inspected, Confirm: a.confirmSetting, ConnectTo: connectTo, ReadSenders: a.synchronous.ReadSenders,
 		Releases: a.slots.releases,
 	})
+	a.commits = commits.NewKeeper(commits.Deps{Backend: d.Backend, Conn: s.Conn, Log: a.log, State: d.State, WAL: a.primaryWAL})
 	a.update = update.New(update.Deps{
 		Postmaster: func() int { return int(a.postmasterPID.Load()) },
 		Replaced:   func() bool { return inspected().Update != nil },

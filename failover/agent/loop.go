@@ -403,7 +403,7 @@ func primaryOf(s *cluster.State) string {
 // be interrupted.
 func (l *loop) preempt(s Step) {
 	switch l.task.step.Action {
-	case ActionRebuild, ActionRewind, ActionStartStandby, ActionRestartStandby, ActionFollow, ActionDetach, ActionCheckpoint, ActionCleanUp:
+	case ActionRebuild, ActionRewind, ActionStartStandby, ActionRestartStandby, ActionFollow, ActionDetach, ActionCheckpoint, ActionCleanUp, ActionExamine:
 	case ActionStopClean, ActionStartPrimary, ActionRestartPrimary:
 		// These steps last as long as the server works. A stop for safety does not wait for that (S2, S7), and neither does a
 		// switchover that the leader has given up.
@@ -427,7 +427,7 @@ func (l *loop) preempt(s Step) {
 			l.task.cancel()
 		}
 	case ActionNone, ActionStartPrimary, ActionStartStandby, ActionRestartPrimary, ActionRestartStandby, ActionEndSenders, ActionCheckpoint, ActionFollow,
-		ActionRewind, ActionRebuild, ActionCleanUp, ActionConvert, ActionUndoConvert:
+		ActionRewind, ActionRebuild, ActionCleanUp, ActionConvert, ActionUndoConvert, ActionExamine:
 	}
 }
 
@@ -448,6 +448,9 @@ func (l *loop) beginTask(ctx context.Context, s Step) {
 func (l *loop) taskEnded(err error) {
 	s := l.task.step
 	cancelled := l.task.ctx.Err() != nil
+	if s.Action == ActionExamine && err == nil {
+		l.view.Examined = l.task.examined
+	}
 	l.task.cancel()
 	l.task, l.lastProgress = nil, &l.task.progress
 	if _, ok := errors.AsType[*unconfirmedError](err); ok && !confirmsAfterStop(s.Action) {
@@ -542,7 +545,7 @@ func mayStopServer(a Action) bool {
 	case ActionStartPrimary, ActionStartStandby, ActionRestartPrimary, ActionRestartStandby, ActionStopClean, ActionStopHard, ActionKill,
 		ActionRewind, ActionRebuild, ActionFence, ActionConvert, ActionUndoConvert, ActionSwitchVersion:
 		return true
-	case ActionNone, ActionEndSenders, ActionCheckpoint, ActionDetach, ActionPromote, ActionFollow, ActionCleanUp:
+	case ActionNone, ActionEndSenders, ActionCheckpoint, ActionDetach, ActionPromote, ActionFollow, ActionCleanUp, ActionExamine:
 	}
 	return false
 }
@@ -641,7 +644,7 @@ func (l *loop) upstreamStable() bool {
 		return l.fresh
 	}
 	switch l.task.step.Action {
-	case ActionRebuild, ActionDetach, ActionCheckpoint, ActionCleanUp:
+	case ActionRebuild, ActionDetach, ActionCheckpoint, ActionCleanUp, ActionExamine:
 		return true
 	case ActionNone, ActionStartPrimary, ActionStartStandby, ActionRestartPrimary, ActionRestartStandby, ActionStopClean, ActionStopHard, ActionKill,
 		ActionEndSenders, ActionPromote, ActionFollow, ActionRewind, ActionFence, ActionConvert, ActionUndoConvert, ActionSwitchVersion:

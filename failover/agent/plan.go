@@ -11,6 +11,7 @@ type (
 	Action        = plan.Action
 	Attempt       = plan.Attempt
 	DiskView      = plan.DiskView
+	Examined      = plan.Examined
 	Files         = plan.Files
 	GuaranteeStep = plan.GuaranteeStep
 	GuaranteeView = plan.GuaranteeView
@@ -48,6 +49,7 @@ const (
 	ActionConvert        = plan.ActionConvert
 	ActionUndoConvert    = plan.ActionUndoConvert
 	ActionSwitchVersion  = plan.ActionSwitchVersion
+	ActionExamine        = plan.ActionExamine
 )
 
 // These are the values of StopCause.

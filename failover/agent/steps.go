@@ -47,6 +47,7 @@ type task struct {
 	ctx              context.Context
 	cancel           context.CancelFunc
 	progress         taskProgress
+	examined         Examined // result of ActionExamine
 }
 
 // runStep executes the step of t.
@@ -130,6 +131,8 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		return a.rewind(ctx, t, source)
 	case ActionRebuild:
 		return a.rebuild(ctx, t, source)
+	case ActionExamine:
+		return a.examine(ctx, t)
 	case ActionFence:
 		return a.fence(ctx)
 	case ActionCleanUp:

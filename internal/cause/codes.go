@@ -58,6 +58,7 @@ const (
 	Superseded         Code = "superseded"
 	SeveralPrimaries   Code = "several_primaries"
 	NotRecordedPrimary Code = "not_recorded_primary"
+	KeepsCommits       Code = "keeps_commits"
 	NotPatroniLeader   Code = "not_patroni_leader"
 	StandbyCluster     Code = "standby_cluster"
 	LostSentWAL        Code = "lost_sent_wal"
@@ -73,6 +74,7 @@ const (
 	PrimaryCanRestart Code = "primary_can_restart"
 	PromotionGivenUp  Code = "promotion_given_up"
 	CommitsAtRisk     Code = "commits_at_risk"
+	BeyondMaxLoss     Code = "beyond_max_loss"
 	LostFlushedWAL    Code = "lost_flushed_wal"
 	StandbysDamaged   Code = "standbys_damaged"
 	GivenUpTwice      Code = "given_up_twice"
@@ -83,6 +85,7 @@ const (
 	DataReplaced       Code = "data_replaced"
 	DiskGivenUp        Code = "disk_given_up"
 	OldWALGone         Code = "old_wal_gone"
+	OldDataGone        Code = "old_data_gone"
 	RestartedUnchecked Code = "restarted_unchecked"
 )
 

@@ -40,6 +40,11 @@ func Apply(s State, c Command) (State, error) {
 		s.Outbox, s.Marks = e.Outbox, e.Marks
 		return s, nil
 	}
+	for i := range e.Backends {
+		if b := &e.Backends[i]; !b.Rebuild || b.Recovery != nil {
+			b.Diverged, b.DivergedAfter = false, 0
+		}
+	}
 	e.recordChange(&s, c)
 	e.recordNotices(&s)
 	return e.State, nil
@@ -84,6 +89,7 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindSites:          (*edit).setSites,
 	KindTolerance:      (*edit).setTolerance,
 	KindSilences:       (*edit).recordSilences,
+	KindMaxLoss:        (*edit).setMaxLoss,
 }
 
 // backendCommands maps the commands that concern one backend to their handlers.
@@ -104,6 +110,7 @@ var backendCommands = map[Kind]func(*edit, *Backend, Command) error{
 	KindSessionsEnded: (*edit).sessionsEnded,
 	KindWALGivenUp:    (*edit).walGivenUp,
 	KindCrashed:       (*edit).crashed,
+	KindDamaged:       (*edit).recordDamage,
 	KindAcceptLoss:    (*edit).acceptLoss,
 	KindDisk:          (*edit).recordDiskChange,
 	KindImpostor:      (*edit).recordImpostor,
@@ -438,7 +445,14 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	if e.Timeline != c.Timeline {
 		// The synchronous standbys in the State belong to the previous timeline. No standby is known to have
 		// the new primary's commits until its own synchronous standbys are recorded.
+		commits := e.Marks.Commits
 		e.Sync.Standbys, e.Marks = nil, Marks{Lease: e.Marks.Lease}
+		if e.Timeline != 0 { // Otherwise the data has been replaced.
+			e.Marks.Commits = commits.inherited(c.History)
+		}
+		if e.Format >= Release150 && e.hasAcceptedLossFor(b.Name) {
+			e.recordLossAccepted()
+		}
 		e.resetGuarantee(recorded == b.Name)
 		renewedFromOwnData := c.Renew && e.Replaced == c.SystemID
 		e.moveSlots(c.Timeline, succeedsOther || renewedFromOwnData)
@@ -590,6 +604,9 @@ func (e *edit) markRebuild(b *Backend, c Command) error {
 	if e.Operation != nil && e.Operation.Candidate == b.Name {
 		return fmt.Errorf("%s is being promoted", b.Name)
 	}
+	if e.Format >= Release150 {
+		b.Diverged, b.DivergedAfter = true, e.Marks.Flushed[b.Name]
+	}
 	e.setRebuild(b, c)
 	return nil
 }
@@ -647,6 +664,7 @@ func (e *edit) attach(b *Backend, c Command) error {
 	if b.Status != StatusDetached {
 		return fmt.Errorf("%s is %s, not detached", b.Name, b.Status)
 	}
+	b.Damage = Damage{} // The operator may have repaired the server.
 	e.setStatusAndRole(b, StatusWaiting, b.Role)
 	e.addEvent(Event{Kind: EventNodeAttached, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	return nil

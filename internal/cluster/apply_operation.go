@@ -381,7 +381,7 @@ func (e *edit) recovered(b *Backend, c Command) error {
 }
 
 func (e *edit) endRebuild(b *Backend, c Command) {
-	b.Rebuild, b.Recovery = false, nil
+	b.Rebuild, b.Recovery, b.Damage = false, nil, Damage{}
 	e.setStatusAndRole(b, StatusWaiting, RoleUnknown)
 	e.addEvent(Event{Kind: EventNodeRecovered, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	e.setFlushed(e.Marks.Flushed, b.Name)

@@ -119,6 +119,8 @@ const (
 	KindCancelRestore // uses Forced; requires Expect
 	KindWALGivenUp    // records that the primary has given up the WAL for Backend
 	KindCrashed       // records that Backend has crashed and restarted
+	KindMaxLoss       // sets State.MaxLoss to MaxLoss
+	KindDamaged       // records that Backend has returned the error in Reason for a damaged page; Off withdraws that
 )
 
 var kindNames = []string{
@@ -179,6 +181,8 @@ var kindNames = []string{
 	KindCancelRestore:  "cancel restore",
 	KindWALGivenUp:     "WAL given up",
 	KindCrashed:        "crashed",
+	KindMaxLoss:        "max loss",
+	KindDamaged:        "damaged",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -270,6 +274,8 @@ type Command struct {
 	Silences  []Silence     `json:"silences,omitempty"`  // used by KindSilences
 	// The following fields require Release140.
 	Unlogged bool `json:"unlogged,omitempty"` // the KindBegin of a switchover sets Operation.Unlogged
+	// The following fields require Release150.
+	MaxLoss time.Duration `json:"max_loss,omitempty"` // used by KindMaxLoss
 }
 
 // For returns the command in the form that s can store. Below Release110, that replaces Cause with its sentence.
@@ -283,7 +289,7 @@ func (c Command) For(s *State) Command {
 
 // stored returns either the text or the code with which s stores a cause.
 func (s *State) stored(c *cause.Cause) (string, *cause.Cause) {
-	codeTooNew := s.Format < Release120 && c.Is(cause.CertificateRejected)
+	codeTooNew := s.Format < Release120 && c.Is(cause.CertificateRejected) || s.Format < Release150 && c.Is(cause.OldDataGone)
 	if s.Format < Release110 || c.Is(cause.Quoted) || codeTooNew {
 		return c.Sentence(), nil
 	}
@@ -296,6 +302,9 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
+	case c.Kind >= KindMaxLoss, c.MaxLoss != 0, c.Marks != nil && c.Marks.Commits != nil, c.Problem == ProblemCommitsKept, c.Problem == ProblemDamaged,
+		c.Cause.Is(cause.OldDataGone):
+		return Release150
 	case c.Unlogged, c.Kind >= KindCrashed, c.Problem == ProblemNotReady, c.Cause.Is(cause.AdmitsNoMember, cause.FetchingForDefect):
 		return Release140
 	case c.Kind >= KindTolerance, c.Tolerance != 0, c.Silences != nil, c.Kind == KindBegin && c.Override,
@@ -418,7 +427,7 @@ func (c Command) String() string {
 		b.WriteString(map[bool]string{false: " on", true: " off"}[c.Off])
 	case KindFormat:
 		fmt.Fprintf(&b, " %d", c.Format)
-	case KindMarkRebuild, KindRestart, KindRestartStandby:
+	case KindMarkRebuild, KindRestart, KindRestartStandby, KindDamaged:
 		if c.Off {
 			b.WriteString(" off")
 		}
@@ -426,6 +435,8 @@ func (c Command) String() string {
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindDowngrade, KindUnknown:
 	case KindTolerance:
 		fmt.Fprintf(&b, " %v", c.Tolerance)
+	case KindMaxLoss:
+		fmt.Fprintf(&b, " %s", DescribeMaxLoss(c.MaxLoss))
 	case KindSilences:
 		fmt.Fprintf(&b, ": %s", describeSilences(c.Silences))
 	case KindSites:

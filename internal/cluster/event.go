@@ -124,6 +124,8 @@ const (
 
 	EventNodeCrashed     // requires Release140
 	EventRestartCanceled // requires Release140
+
+	EventMaxLoss // requires Release150
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -214,6 +216,8 @@ var eventForms = []struct{ name, text string }{
 
 	EventNodeCrashed:     {"node_crashed", "crashed and restarted"},
 	EventRestartCanceled: {"restart_canceled", "rolling restart is canceled"},
+
+	EventMaxLoss: {"max_loss", "failover.max_loss is %s"},
 }
 
 var eventNames = func() (words []string) {

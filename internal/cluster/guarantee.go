@@ -312,7 +312,7 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
 	// A failover can also wait without failover.synchronous, for example because the standby has lost WAL.
 	waits := e.Format >= Release110 && slices.ContainsFunc(e.Problems, Problem{Kind: ProblemNotReplaced, Backend: e.LastPrimary()}.Same)
-	guardsCommits := e.Guarantee != nil || disk
+	guardsCommits := e.Guarantee != nil || disk || e.MaxLoss > 0
 	needsOperator := !b.Preference.Promotable() || waits || upgraded
 	switch {
 	case !guardsCommits && !needsOperator:

@@ -18,11 +18,14 @@ type Marks struct {
 	// since 1970. Every later postmaster must start with at least that much WAL.
 	Replicated LSN   `json:"replicated,omitempty"`
 	Postmaster int64 `json:"postmaster,omitempty"`
+	// Commits is nil without State.MaxLoss, and until the leader has probed the primary. It requires Release150.
+	Commits *Commits `json:"commits,omitempty"`
 }
 
 // Equal reports whether m and o hold the same marks.
 func (m Marks) Equal(o Marks) bool {
-	return m.Lease == o.Lease && m.Replicated == o.Replicated && m.Postmaster == o.Postmaster && maps.Equal(m.Flushed, o.Flushed)
+	sameRun := m.Replicated == o.Replicated && m.Postmaster == o.Postmaster
+	return m.Lease == o.Lease && sameRun && maps.Equal(m.Flushed, o.Flushed) && m.Commits.Equal(o.Commits)
 }
 
 // MarksAfter returns the marks of s, updated with a probe of the primary. A probe that shows a loss changes nothing.

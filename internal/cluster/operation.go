@@ -197,6 +197,8 @@ type Fork struct {
 type PrimaryTerm struct {
 	Timeline uint32 `json:"timeline"`
 	Backend  string `json:"backend"`
+	// LossAccepted is true if an operator has accepted a loss for the next primary. It requires Release150.
+	LossAccepted bool `json:"loss_accepted,omitempty"`
 }
 
 // maxPrimaryTerms is the maximum length of State.PrimaryTerms.

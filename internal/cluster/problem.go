@@ -36,6 +36,8 @@ const (
 	ProblemSplitBrain              // both DRBD hosts have written independently; Detail has the remedy
 	ProblemDiskBehind              // the disk of a DRBD host lacks commits
 	ProblemDiskAside               // a standby has replaced the DRBD server, and this host's disk is kept unchanged
+	ProblemCommitsKept             // a quarantined server has commits that the cluster lacks; Detail describes them
+	ProblemDamaged                 // Backend.Damage is set; Detail is the server's error
 	ProblemImpostor                // an unknown client streams with the slot or name of a standby; Detail describes it
 	// ProblemGuaranteeVoid means that a server-wide synchronous_commit setting lets commits succeed before a
 	// standby has flushed them, although failover.synchronous is on. Detail has the remedy.
@@ -93,6 +95,8 @@ var problemForms = []struct{ name, text string }{
 	ProblemSplitBrain:         {"split_brain", "split brain: %s"},
 	ProblemDiskBehind:         {"disk_behind", "its DRBD disk lacks recent commits, so this host cannot take over; check the host, its disk and the DRBD link"},
 	ProblemDiskAside:          {"disk_aside", "a standby has replaced the server on its DRBD disk, which is kept unchanged; see docs/drbd.md to move back"},
+	ProblemCommitsKept:        {"commits_kept", "the server is quarantined, because it %s; save those rows as troubleshooting.md describes, and then run pgproxy recover for it"},
+	ProblemDamaged:            {"damaged", "the server has returned damaged data: %s; check its disk, and rebuild it with pgproxy recover"},
 	ProblemImpostor:           {"impostor", "%s"},
 	ProblemGuaranteeVoid:      {"guarantee_void", "a failover can lose acknowledged commits despite failover.synchronous: %s"},
 	ProblemUnprotected:        {"unprotected", "recent commits may be on no standby, so a failover would wait for this server to return; make sure that a standby is streaming"},
@@ -178,7 +182,7 @@ func (s *State) Standing() []Problem {
 	if !s.StrictSuspended.IsZero() {
 		all = append(all, Problem{Kind: ProblemStrictSuspended, Since: s.StrictSuspended})
 	}
-	all = slices.Concat(all, s.disksBehind(), s.disksAside())
+	all = slices.Concat(all, s.disksBehind(), s.disksAside(), s.damaged())
 	if s.Paused != nil {
 		p := Problem{Kind: ProblemPaused, Since: s.Paused.Since, Until: s.Paused.Until}
 		// A pause without a given duration needs attention as soon as it causes an outage, so treat it as
@@ -247,6 +251,10 @@ func (k ProblemKind) resolvedText() string {
 		return "no longer waits to be adopted"
 	case ProblemStrictSuspended:
 		return "strict replication is no longer suspended"
+	case ProblemCommitsKept:
+		return "its commits are no longer kept"
+	case ProblemDamaged:
+		return "the primary has the same damage, so a rebuild would not help"
 	case ProblemNotStreaming:
 		return "streams again"
 	case ProblemLoginRefused:

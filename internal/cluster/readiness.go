@@ -130,7 +130,7 @@ func (all Reports) CannotFollow(s *State, source string) (names []string) {
 const DefectWeight = 1 << 10
 
 // Drawbacks ranks the standbys by what would not work if the named one became the primary; lower is better. A defect
-// of its own outweighs the servers that could not follow it, and each of those outweighs Local.Mismatches.
+// or damage of its own outweighs the servers that could not follow it, and each of those outweighs Local.Mismatches.
 func (all Reports) Drawbacks(s *State, backend string) int {
 	n := min(all.agent(s.Backend(backend)).Mismatches(), DefectWeight-1)
 	for _, other := range all.CannotFollow(s, backend) {
@@ -138,7 +138,7 @@ func (all Reports) Drawbacks(s *State, backend string) int {
 			n += DefectWeight
 		}
 	}
-	if all.Lacks(s, backend, CanLead, "") {
+	if b := s.Backend(backend); all.Lacks(s, backend, CanLead, "") || b != nil && b.Damage.Error != "" {
 		n += DefectWeight * DefectWeight
 	}
 	return n

@@ -15,6 +15,8 @@ type Report struct {
 	Format  int           `json:"format"`            // highest format level that the member can read
 	Up      time.Duration `json:"up"`                // time since the member's process started
 	Epoch   uint64        `json:"epoch"`             // epoch of the last State that the member has applied
+	// Leaderless is the part of Up that passed before the member first had a leader. Releases before 1.5.0 report 0.
+	Leaderless time.Duration `json:"leaderless,omitempty"`
 	// Site is the site in the member's configuration file. Decisions use State.Sites instead.
 	Site string `json:"site,omitempty"`
 	// TwoHostsFault is the reason why watchdog.two_hosts would not work on this member, or empty.
@@ -474,6 +476,15 @@ type Local struct {
 	Readiness *Readiness `json:"readiness,omitempty"`
 	// StaysStopped is true if the agent does not start the server, because an operator has shut it down.
 	StaysStopped bool `json:"stays_stopped,omitempty"`
+	// Untried is true if the server has not run since the agent started, and the agent has yet to try a start as the primary.
+	Untried bool `json:"untried,omitempty"`
+
+	// Quiet lists the parts of a primary's WAL that a standby lacks, and that have no commit of an application.
+	Quiet []Stretch `json:"quiet,omitempty"`
+	// Keeps completes the phrase "the server" if it has commits that the cluster lacks, and that only an operator may give
+	// up (S6). Expendable is true if the agent has ruled that out. Neither is set until the agent knows.
+	Keeps      string `json:"keeps,omitempty"`
+	Expendable bool   `json:"expendable,omitempty"`
 
 	// Problems lists lasting conditions that the agent reports for the operator but does not fix.
 	Problems []LocalProblem `json:"problems,omitempty"`

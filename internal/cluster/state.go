@@ -23,6 +23,13 @@ type Backend struct {
 	Role           Role   `json:"role"`
 	// Rebuild is true if the server needs a new base backup. It gets no queries until it has been rebuilt.
 	Rebuild bool `json:"rebuild,omitempty"`
+	// Diverged is true if only the leader's comparison of timelines has set Rebuild. The server may then have commits
+	// that the cluster lacks (S6). DivergedAfter is the position up to which it had followed the primary, or 0 if it had
+	// not. Both require Release150.
+	Diverged      bool `json:"diverged,omitempty"`
+	DivergedAfter LSN  `json:"diverged_after,omitempty"`
+	// Damage is set from the first error that shows a damaged page until a rebuild or an attach. It requires Release150.
+	Damage Damage `json:"damage,omitzero"`
 	// Weakened is true if a problem weakened synchronous replication when the status was last up. It requires Release130.
 	Weakened bool `json:"weakened,omitempty"`
 	// Recovery describes the rebuild that is in progress. It is non-nil only with StatusRecovering, and is
@@ -142,6 +149,9 @@ type State struct {
 	Sites map[string]string `json:"sites,omitempty"`
 	// Tolerance is the failover.tolerance that all members apply. It is 0 below Release130, and in the modes that are exempt.
 	Tolerance time.Duration `json:"tolerance,omitempty"`
+	// MaxLoss is the failover.max_loss that all members apply. It is 0 for no limit, below Release150, and unless pgproxy
+	// performs the failovers.
+	MaxLoss time.Duration `json:"max_loss,omitempty"`
 	// Silences lists the recent silences, oldest first. It is immutable.
 	Silences []Silence `json:"silences,omitempty"`
 	// Restore is non-nil while pgproxy restore is under way.

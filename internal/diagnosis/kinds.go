@@ -128,6 +128,18 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "5m", Summary: "A standby has replaced the DRBD server, and the disk of $backend is unused"},
 	},
 	{
+		Name: "commits_kept", Public: public.Always("may have commits that the cluster lacks"),
+		Meaning: "A returning server has more commits that the cluster lacks than [`failover.max_loss`](failover.md#the-limit-on-lost-commits) lets pgproxy delete.",
+		Remedy:  "[Save those rows](troubleshooting.md#a-server-keeps-commits), and run `pgproxy recover`.",
+		Alert:   Alert{Level: "warning", Summary: "$backend is quarantined with commits that the cluster lacks"},
+	},
+	{
+		Name:    "damaged",
+		Meaning: "A standby has returned SQLSTATE XX001 or XX002, and the primary has not. A failover prefers another standby.",
+		Remedy:  "Check the disk, and run `pgproxy recover`. After another repair, `pgproxy detach` and `attach` end the problem.",
+		Alert:   Alert{Level: "warning", Summary: "$backend has returned damaged data"},
+	},
+	{
 		Name: "impostor", Public: public.Always("an unknown server streams with the slot or the name of a standby " + public.Hidden),
 		Meaning: "An [unknown server](replication-details.md#standby-identity) streams with a standby's name or slot.",
 		Remedy:  "Stop that server, or give it its own name and slot.",

@@ -66,7 +66,7 @@ func FailoverOutlook(s Snapshot) Outlook {
 	o.MayLoseCommits = !state.OnDisk(to.Name) && !s.Reports.HaveAllCommits(state)
 	loss := "would lose no commit"
 	if o.MayLoseCommits {
-		loss = "could lose the last commits"
+		loss = "could lose the last commits" + s.withoutBound()
 	}
 	o.Text = "A failover would work now: it would go to " + to.Name + ", and " + loss
 	if limits := s.limitsOfFailover(primary, to); len(limits) > 0 {
@@ -74,6 +74,18 @@ func FailoverOutlook(s Snapshot) Outlook {
 		o.Text = "A failover would work only in part: it would go to " + to.Name + ", and " + loss + ", but " + strings.Join(limits, ", and ")
 	}
 	return o
+}
+
+// withoutBound returns the remark that failover.max_loss cannot be applied, or "".
+func (s *Snapshot) withoutBound() string {
+	switch state := s.State; {
+	case state.Sync.Method != cluster.SyncNone:
+	case state.Format < cluster.Release150:
+		return ", without a limit until all members run release 1.5.0 or later"
+	case state.MaxLoss > 0 && state.Marks.Commits == nil:
+		return ", without a limit until the leader has recorded the primary's commits"
+	}
+	return ""
 }
 
 func noFailover(why string) Outlook {
@@ -105,6 +117,13 @@ func (s *Snapshot) successor(primary *cluster.Backend) (*cluster.Backend, string
 	unproven := state.Sync.Method != cluster.SyncNone && len(absent) >= min(state.Sync.Num, len(state.Sync.Standbys))
 	if unproven || state.Guarantee.AtStake(primary.Name) != "" {
 		return nil, "it would wait for an operator, because no running standby is known to have every commit"
+	}
+	var most cluster.LSN
+	for _, b := range running {
+		most = max(most, state.MostWAL(b.Name, s.agent(b)))
+	}
+	if state.BeyondMaxLoss(candidates[0].Name, most) != nil {
+		return nil, "it would wait for the primary or an operator, because every standby may lack more commits than failover.max_loss allows"
 	}
 	below := func(worse bool) int {
 		if worse {

@@ -29,6 +29,12 @@ func addDefect(s *Snapshot, backend string, blocks cluster.Ability, peer string)
 	r.Defects = append(r.Defects, cluster.Defect{Blocks: blocks, Peer: peer, Text: "the cause", Advice: "the advice"})
 }
 
+// lackAnHour records commits up to the position 200, the first of which is an hour old.
+func lackAnHour(s *Snapshot) {
+	s.State.Format, s.State.MaxLoss = cluster.Format, time.Minute
+	s.State.Marks.Commits = &cluster.Commits{Batches: []cluster.Batch{{End: 200}}, Seen: time.Hour, Until: time.Hour}
+}
+
 func blockPort(s *Snapshot, from, to string) {
 	r := s.Reports[from].Local.Readiness
 	r.Defects = append(r.Defects, cluster.Defect{Blocks: cluster.CanStart, Member: to, Text: "the cause"})
@@ -44,6 +50,11 @@ func TestFailoverOutlook(t *testing.T) {
 		text   string
 	}{
 		{three, func(*Snapshot) {}, AnswerYes, "go to h2, and could lose the last commits"},
+		{three, func(*Snapshot) {}, AnswerYes, "without a limit until all members run release 1.5.0"},
+		{three, func(s *Snapshot) { s.State.Format, s.State.MaxLoss = cluster.Format, time.Minute }, AnswerYes, "without a limit until the leader has recorded"},
+		{three, lackAnHour, AnswerNo, "than failover.max_loss allows"},
+		{three, func(s *Snapshot) { lackAnHour(s); s.Reports["h3"].Local.End = 200 }, AnswerYes, "could lose the last commits"},
+		{three, func(s *Snapshot) { s.State.Backends[1].Damage.Error = "XX001" }, AnswerYes, "go to h3"},
 		{three, func(s *Snapshot) { confirmedBy(s, "h3") }, AnswerYes, "would lose no commit"},
 		{three, func(s *Snapshot) { addDefect(s, "h2", cluster.CanLead, "") }, AnswerYes, "go to h3"},
 		{three, func(s *Snapshot) { addDefect(s, "h1", cluster.CanFollow, "h2") }, AnswerYes, "go to h3"},

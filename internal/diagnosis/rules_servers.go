@@ -59,8 +59,9 @@ func (s *Snapshot) handled(b *cluster.Backend) bool {
 		return true
 	}
 	return s.step(b) != "" || slices.ContainsFunc(s.State.Problems, func(p cluster.Problem) bool {
-		return p.Backend == b.Name &&
-			(p.Kind == cluster.ProblemRecoveryWaits || p.Kind == cluster.ProblemAgentLockedOut || p.Kind == cluster.ProblemNotAdopted)
+		return p.Backend == b.Name && slices.Contains([]cluster.ProblemKind{
+			cluster.ProblemRecoveryWaits, cluster.ProblemAgentLockedOut, cluster.ProblemNotAdopted, cluster.ProblemCommitsKept,
+		}, p.Kind)
 	})
 }
 

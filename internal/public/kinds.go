@@ -96,6 +96,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventUpgradeEnded:     {reason: Text},
 	cluster.EventUpgraded:         {detail: oneOf("NUMBER")},
 	cluster.EventTolerance:        {detail: oneOf("DURATION")},
+	cluster.EventMaxLoss:          {detail: oneOf("DURATION", cluster.UnlimitedLoss)},
 	cluster.EventTolerated:        {detail: listOf(pattern(silences))},
 	cluster.EventRestoreBegins:    {reason: Text},
 	cluster.EventRestoreDiscarded: {reason: Text},

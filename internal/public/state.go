@@ -17,7 +17,7 @@ func State(s *cluster.State, details DetailRule) *cluster.State {
 		Epoch: s.Epoch, Format: s.Format, Primary: s.Primary, Former: s.Former, Timeline: s.Timeline, FailoverOff: s.FailoverOff,
 		StrictSuspended: s.StrictSuspended, Upgrade: upgrade(s.Upgrade),
 		Disk:      s.Disk, // it contains no text except backend names
-		Tolerance: s.Tolerance, Silences: s.Silences, Restore: s.Restore,
+		Tolerance: s.Tolerance, MaxLoss: s.MaxLoss, Silences: s.Silences, Restore: s.Restore,
 		Sites: s.Sites, Sync: cluster.Sync{Num: s.Sync.Num, Standbys: s.Sync.Standbys},
 		Backends: mapSlice(s.Backends, backend), Addresses: mapSlice(s.Addresses, address),
 		Problems: mapSlice(s.Problems, details.problem), Events: mapSlice(s.Events, details.event), Changes: mapSlice(s.Changes, change),
@@ -66,6 +66,7 @@ func backend(b cluster.Backend) cluster.Backend {
 	return cluster.Backend{
 		Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, Storage: b.Storage, Preference: b.Preference, Status: b.Status, Role: b.Role,
 		Rebuild: b.Rebuild, Since: b.Since, Until: b.Until, Listed: b.Listed,
+		Damage: cluster.Damage{Error: always(Hidden).apply(b.Damage.Error), Since: b.Damage.Since},
 	}
 }
 

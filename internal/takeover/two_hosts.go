@@ -61,6 +61,9 @@ func (s Situation) promotable() bool {
 		own.Status != cluster.StatusUp && own.Status != cluster.StatusWaiting {
 		return false
 	}
+	if s.Local != nil && s.State.BeyondMaxLoss(own.Name, s.State.MostWAL(own.Name, s.Local)) != nil {
+		return false
+	}
 	asynchronous := s.State.Guarantee == nil && s.State.Disk == nil
 	return asynchronous || s.whyBehind(own) == ""
 }

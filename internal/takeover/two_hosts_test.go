@@ -163,3 +163,14 @@ func TestIndispensable(t *testing.T) {
 		}
 	}
 }
+
+func TestNoFenceBeyondMaxLoss(t *testing.T) {
+	for end, want := range map[cluster.LSN]bool{100: false, 200: true} {
+		s := pairOf("h2", Fence)
+		s.Local, s.State.MaxLoss = &cluster.Local{Server: cluster.ServerStandby, End: end}, time.Minute
+		s.State.Marks.Commits = &cluster.Commits{Batches: []cluster.Batch{{End: 100}, {End: 200, Since: time.Second}}, Seen: time.Hour, Until: time.Hour}
+		if got := fencesAt(s, false) > 0; got != want {
+			t.Errorf("a standby at %d fences = %t, want %t", end, got, want)
+		}
+	}
+}

@@ -16,6 +16,10 @@ const (
 	StandbyStalled = 3 * time.Second
 	// AgentStart is how long an agent may take, in addition to restart_wait, before it restarts a stopped server.
 	AgentStart = 5 * time.Second
+	// MarksInterval is how often the leader records the WAL positions and the primary's commits.
+	MarksInterval = 3 * time.Second
+	// LeastMaxLoss is the lowest failover.max_loss. A lower one would not cover the commits since the last record.
+	LeastMaxLoss = 5 * time.Second
 	// ContactLateness is how long after its timeout a failed contact may end, and still count as evidence against the partner.
 	ContactLateness = 300 * time.Millisecond
 )

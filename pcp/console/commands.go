@@ -291,9 +291,10 @@ changes nothing if they do not finish in time or a member does not list its sess
 NODE that block WAL replay are listed and terminated.
 
 With failover.synchronous or a DRBD disk, a lost primary may be the only server that has the
-latest commits. pgproxy then waits for it instead of failing over. Use --accept-loss to promote
-NODE anyway and discard those commits. This is also the only way for a streaming standby to
-replace a server on a DRBD disk.
+latest commits. pgproxy then waits for it instead of failing over, as it does if every standby
+may lack more commits than failover.max_loss allows. Use --accept-loss to promote NODE anyway
+and discard those commits. This is also the only way for a streaming standby to replace a
+server on a DRBD disk.
 
 The command prints each step. It returns when the other servers stream from NODE, or at most a
 minute after the promotion. Ctrl-C stops the waiting, but not a switchover that has started. The

@@ -34,6 +34,7 @@ type agent struct {
 	inspectionDue bool
 	update        *cluster.Update
 	restart       cluster.RestartResult
+	examined      real.Examined
 
 	frozen    time.Time      // since when every inspection has found the server frozen
 	tested    real.TestWrite // the last test write for the synchronous configuration
@@ -65,7 +66,7 @@ func newAgent(m *member, v *server) *agent {
 }
 
 func (a *agent) start() {
-	a.restart = cluster.RestartResult{}
+	a.restart, a.examined = cluster.RestartResult{}, real.Examined{}
 	a.tried, a.task, a.cold = map[real.Action]real.Attempt{}, nil, true
 	a.down, a.idle, a.inspectionDue = time.Time{}, time.Time{}, false
 	a.frozen, a.asked, a.answered = time.Time{}, time.Time{}, time.Time{}
@@ -139,6 +140,7 @@ func (a *agent) view() real.View {
 		Now:  a.m.clock(), Backend: a.v.name, State: a.m.sim.mutant.seen(a.m.state, a.v.name, a.seen.Timeline), Server: a.seen, Files: files, Tried: a.tried,
 		Restart: a.restart, Stopped: stopped, DownSince: a.down, NotStreamingSince: a.idle, QuorumUntil: later(a.m.holder.End(), a.m.since),
 		Managed: a.m.sim.mutant != neverFenced, FenceAfter: a.m.sim.timers.FenceAfter(), RestartWait: restartWait, LostWAL: a.compare().Ahead != "",
+		Examined: a.examined,
 	}
 }
 
@@ -339,7 +341,14 @@ func (a *agent) begin(t *task) {
 	switch t.step.Action {
 	case real.ActionStartPrimary:
 		v.signal = false
-		start()
+		if v.launchTakes == 0 {
+			start()
+		} else {
+			a.m.in(v.launchTakes, start)
+		}
+	case real.ActionExamine:
+		a.examine(t.step)
+		done()
 	case real.ActionStartStandby:
 		v.signal = true
 		if t.step.Source != "" {

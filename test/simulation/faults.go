@@ -19,6 +19,15 @@ func (s *sim) planFaults() {
 		s.after(s.healed-time.Second, s.restoreDisk)
 		return
 	}
+	if s.shape.coldStart {
+		s.after(s.between(5*time.Second, 8*time.Second), s.coldStart)
+		s.after(s.healed+startWait, s.heal)
+		s.healed += startWait
+		return
+	}
+	if s.shape.maxLoss > 0 {
+		s.planLosses()
+	}
 	if s.shape.siteLoss != noSiteLoss {
 		s.after(siteLossAt, s.loseOnce)
 		return
@@ -221,6 +230,7 @@ func (s *sim) meddle() {
 	default:
 		m := s.leader()
 		if m != nil && !m.paused && !m.lease.proposing {
+			v.givenUp = true
 			m.proposeAll([]cluster.Command{{
 				Kind: cluster.KindRecover, At: m.clock(), Backend: v.name, Reason: "an operator wants it",
 			}})

@@ -73,8 +73,8 @@ func (m *member) beginLeadership(term uint64) {
 		}
 	}
 	tick()
-	if m.sim.shape.restores {
-		m.recordFlushed(g)
+	if m.sim.shape.restores || m.sim.shape.maxLoss > 0 {
+		m.recordMarks(g, new(cluster.NewCommitClock(m.state, m.clock())))
 	}
 }
 
@@ -232,7 +232,7 @@ func (m *member) input() failover.Input {
 		State: m.state, Reports: l.reports,
 		Backends: m.sim.specs(), Rule: m.sim.shape.rule,
 		Mode: failover.ModeManaged, Retries: healthRetries, Interval: m.sim.keys.ProbeInterval, Timeout: m.sim.keys.ProbeTimeout, Lease: m.sim.keys.Lease,
-		StartWait: 10 * time.Second, RestartWait: 2 * time.Second, PromoteWait: 5 * time.Second,
+		MaxLoss: m.sim.shape.maxLoss, StartWait: startWait, RestartWait: 2 * time.Second, PromoteWait: 5 * time.Second,
 		StopWait: 4 * time.Second, HungAfter: m.sim.keys.HungAfter, Drain: 500 * time.Millisecond, Tolerance: m.sim.keys.Tolerance,
 	}
 	for _, id := range m.raft.voters() {

@@ -20,6 +20,7 @@ type member struct {
 	state        *cluster.State
 	holder       lease.Holder
 	since        time.Time // when the process started
+	firstLeader  time.Time // when it first got a lease; zero until then
 	primarySince time.Time // when this member learned of the current primary
 	known        failover.Known
 
@@ -110,7 +111,7 @@ func (m *member) start() {
 	s := m.sim
 	m.up, m.paused, m.pending = true, false, nil
 	m.run++
-	m.since = m.clock()
+	m.since, m.firstLeader = m.clock(), time.Time{}
 	m.lease, m.holder, m.grant, m.barrierAcknowledged, m.nudged = leading{}, lease.Holder{}, pending{}, 0, false
 	m.probes, m.sync = map[string]*lastProbe{}, syncWatch{}
 	m.client = client{}
@@ -247,6 +248,9 @@ func (m *member) granted(g lease.Grant, asked time.Time) {
 	if m.sim.mutant == leaseNamesTimeline && g.Primary == "" {
 		return // the timeline has not changed, so this mutant keeps its lease
 	}
+	if m.firstLeader.IsZero() {
+		m.firstLeader = m.clock()
+	}
 	before := m.holder
 	m.holder = m.holder.Accept(g, asked, m.state)
 	m.grant = pending{}
@@ -284,6 +288,9 @@ func (m *member) report() cluster.Report {
 		BarrierAcknowledged: m.barrierAcknowledged,
 		Links:               []cluster.Link{{Address: m.ownAddress(), Carrier: m.sim.links.carrier(m.host), Gateway: true}},
 		MemberLinks:         m.sim.links.report(m.host),
+	}
+	if r.Leaderless = r.Up; !m.firstLeader.IsZero() {
+		r.Leaderless = m.firstLeader.Sub(m.since)
 	}
 	if m.sim.mutant != labelsIgnored {
 		r.Site = m.sim.siteOf(m.host)

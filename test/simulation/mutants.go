@@ -49,6 +49,9 @@ const (
 	listShrinksAlone             // the agent stops waiting for a standby without the leader (S13)
 	linkNotRecorded              // an agent starts the new version without recording that first (S14)
 	copiedControlTrusted         // the leader trusts a control file that pg_rewind has copied (S6)
+	waitsFromProcessStart        // the primary's time to start counts from the start of the members (S4)
+	lossUnbounded                // the leader ignores the record of the commits (S5)
+	surplusIgnored               // an agent rewinds its server whatever commits it has (S6)
 	lastMutant
 )
 
@@ -63,6 +66,7 @@ func (m mutant) String() string {
 		"witness is fit", "cut off is fit", "marker overlooked", "wiped voter votes",
 		"change not recorded", "shown is in force", "spare names", "warning overlooked",
 		"any copy kept", "chosen is holder", "list shrinks alone", "link not recorded", "copied control file trusted",
+		"waits from process start", "loss unbounded", "surplus ignored",
 	}[m]
 }
 
@@ -157,6 +161,15 @@ func (m mutant) input(in failover.Input) failover.Input {
 				onlyOld(s)
 			}
 		})
+	case waitsFromProcessStart:
+		in.Reports = mutateReports(in.Reports, func(r *cluster.Report) {
+			if r.Leaderless = 0; r.Local != nil {
+				local := *r.Local
+				r.Local, local.Untried = &local, false
+			}
+		})
+	case lossUnbounded:
+		in.State = changed(in.State, func(s *cluster.State) { s.Marks.Commits = nil })
 	case syncForgotten:
 		in.State = changed(in.State, func(s *cluster.State) { s.Sync = cluster.Sync{} })
 	case markForgotten:
@@ -216,6 +229,8 @@ func (m mutant) seen(s *cluster.State, backend string, timeline uint32) *cluster
 	switch m {
 	case markForgotten:
 		return unmarked(s)
+	case surplusIgnored:
+		return changed(s, func(s *cluster.State) { s.MaxLoss = 0 })
 	case newerTimelineTouched:
 		if s.Timeline < timeline && s.Operation == nil && s.Primary != "" && s.Primary != backend {
 			return changed(s, func(s *cluster.State) { s.Timeline = timeline + 1 })

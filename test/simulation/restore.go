@@ -6,6 +6,7 @@ import (
 
 	real "github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/timing"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
@@ -36,17 +37,25 @@ func (s *sim) restoreDisk() {
 	}
 }
 
-// recordFlushed records the standbys' WAL positions every three seconds while g grants the leases, as the watchdog does.
-func (m *member) recordFlushed(g *lease.Grantor) {
-	m.in(3*time.Second, func() {
+// recordMarks records the standbys' WAL positions and the primary's commits while g grants the leases, as the watchdog does.
+func (m *member) recordMarks(g *lease.Grantor, commits *cluster.CommitClock) {
+	m.in(timing.MarksInterval, func() {
 		if m.lease.grantor != g {
 			return
 		}
-		if state := m.state; state.Operation == nil {
-			marks := cluster.Marks{Flushed: cluster.Reports(m.lease.reports).Flushed(state, state.Marks.Flushed)}
-			m.propose(&cluster.Command{Kind: cluster.KindMarks, At: m.clock(), Expect: state.Epoch, Marks: &marks}, nil, func(*cluster.State, error) {})
+		state, connected := m.state, cluster.Reports{}
+		for member, r := range m.lease.reports {
+			if m.clock().Sub(r.At) < m.sim.timers.Disconnected() {
+				connected[member] = r
+			}
 		}
-		m.recordFlushed(g)
+		marks := cluster.Marks{Lease: m.sim.keys.Lease, Flushed: state.Marks.Flushed}
+		if state.Operation == nil {
+			marks.Flushed = cluster.Reports(m.lease.reports).Flushed(state, state.Marks.Flushed)
+		}
+		marks.Commits = commits.Next(state, connected, marks.Flushed, m.clock())
+		m.propose(&cluster.Command{Kind: cluster.KindMarks, At: m.clock(), Expect: state.Epoch, Marks: &marks}, nil, func(*cluster.State, error) {})
+		m.recordMarks(g, commits)
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	real "github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -23,6 +24,7 @@ type truth struct {
 	relisted   []time.Duration       // times at which an operator changed synchronous_standby_names
 	count      map[string]int        // number of occurrences of each event, for the statistics
 
+	keepsAll       bool          // no acknowledged write may be lost, even with asynchronous replication
 	acknowledgedAt time.Duration // time of the last acknowledged write
 }
 
@@ -123,7 +125,7 @@ func (s *sim) assertStep(a *agent, step real.Step) {
 		s.assertTouched(a, step)
 	case real.ActionNone, real.ActionStartPrimary, real.ActionStartStandby, real.ActionRestartPrimary, real.ActionRestartStandby, real.ActionStopClean,
 		real.ActionEndSenders, real.ActionCheckpoint, real.ActionDetach, real.ActionPromote, real.ActionFollow, real.ActionFence, real.ActionCleanUp,
-		real.ActionConvert, real.ActionUndoConvert, real.ActionSwitchVersion:
+		real.ActionConvert, real.ActionUndoConvert, real.ActionSwitchVersion, real.ActionExamine:
 	}
 }
 
@@ -174,6 +176,9 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	}
 	s.assertForsaken(prev, next, c)
 	s.assertChosen(next, c)
+	if c.Cause != nil && c.Cause.Inner.Is(cause.BeyondMaxLoss) {
+		s.truth.count["beyond max loss"]++
+	}
 	switch c.Kind {
 	case cluster.KindBegin:
 		if c.Operation == cluster.Failover && prev.Primary == c.Backend {
@@ -303,6 +308,7 @@ func (s *sim) assertAdopted(prev, next *cluster.State, c *cluster.Command) {
 		s.truth.left = prev.Timeline
 	}
 	missing := s.missing(v)
+	s.assertWithinLimit(c.Backend, missing)
 	was := prev.Primary + prev.Former
 	splitBrain := func(v *server) bool {
 		return v != nil && v.byHand && len(missing) > 0 && !slices.Contains(s.missing(v), missing[0])

@@ -15,6 +15,7 @@ const systemID = 7
 type record struct {
 	id       uint64
 	timeline uint32
+	at       time.Duration // when it was written
 }
 
 // server models one PostgreSQL server: its data directory and, while it runs, its processes.
@@ -63,6 +64,9 @@ type server struct {
 	// cannotFetch is true if the server cannot stream from a standby.
 	cannotFetch bool
 
+	launchTakes time.Duration // how long the agent needs before the postmaster runs
+	givenUp     bool          // an operator has requested a rebuild
+
 	byHand  bool              // an operator promoted the server without using pgproxy
 	list    string            // value of synchronous_standby_names
 	names   cluster.SyncNames // the parsed list, without this server's own name
@@ -79,7 +83,7 @@ type wait struct {
 func newServer(s *sim, host int) *server {
 	v := &server{
 		sim: s, host: host, name: fmt.Sprintf("h%d", host+1), powered: true, up: true,
-		system: systemID, timeline: 1, newest: 1, log: []record{{s.record(), 1}}, standby: host > 0, signal: host > 0,
+		system: systemID, timeline: 1, newest: 1, log: []record{{id: s.record(), timeline: 1}}, standby: host > 0, signal: host > 0,
 		logical: logicalServer{confirmed: make(map[string]int)},
 	}
 	if s.disks != nil {
@@ -197,7 +201,7 @@ func (v *server) answer(answer func(cluster.ProbeResult, []cluster.SyncStandby))
 				o.Evidence = &cluster.Evidence{Heard: v.sim.now - v.receiver.heard + 1}
 			}
 		} else {
-			o.SyncNames = v.list
+			o.SyncNames, o.Run.Ended = v.list, v.log[len(v.log)-1].id
 		}
 		answer(o, v.syncStandbys())
 	}
@@ -226,7 +230,7 @@ func (v *server) write(id uint64, reply, cancelled func()) {
 }
 
 func (v *server) append(id uint64) {
-	v.log = append(v.log, record{id, v.timeline})
+	v.log = append(v.log, record{id, v.timeline, v.sim.now})
 	v.push()
 }
 
@@ -375,6 +379,7 @@ func (v *server) copyFrom(from *server) {
 	if v.upgrade.linking {
 		v.sim.fail("S14: the old data directory of %s is replaced instead of being set aside", v.name)
 	}
+	v.sim.assertExpendable(v, from)
 	v.system, v.upgrade, v.log = from.system, upgradedServer{kept: v.upgrade.kept}, slices.Clone(from.log)
 	v.timeline, v.newest = from.timeline, from.newest
 	v.history = slices.Clone(from.history)

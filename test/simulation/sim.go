@@ -37,6 +37,8 @@ type sim struct {
 	truth     truth
 	healed    time.Duration // the time at which all faults end
 
+	stalled bool // no standby receives WAL
+
 	violation error
 	out       func(string) // receives the lines of the trace; nil if tracing is off
 }
@@ -66,7 +68,9 @@ type shape struct {
 	sites    []string      // the site of each host, or nil
 	siteLoss siteLoss      // the only fault of a run with sites, or noSiteLoss
 
-	version13 bool // pg_rewind behaves like that of PostgreSQL 13
+	maxLoss   time.Duration // failover.max_loss; 0 for no limit
+	coldStart bool          // the only fault is a power failure of all hosts
+	version13 bool          // pg_rewind behaves like that of PostgreSQL 13
 }
 
 // excludingSeeds is the bit of a seed that sets shape.excludes. The other bits choose the run as usual.
@@ -81,6 +85,8 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	sites, seed := seed&siteSeeds != 0, seed&^siteSeeds
 	drawn, seed := seed&timerSeeds != 0, seed&^timerSeeds
 	version13, seed := seed&version13Seeds != 0, seed&^version13Seeds
+	bounded, seed := seed&boundedSeeds != 0, seed&^boundedSeeds
+	coldStart, seed := seed&coldStartSeeds != 0, seed&^coldStartSeeds
 	s := &sim{seed: seed, mutant: m, rng: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), out: out}
 	if s.keys = defaultTimers(); drawn {
 		s.keys = drawTimers(seed)
@@ -94,6 +100,9 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 		s.shape.sync, s.shape.meddling, s.shape.faults = "", false, s.shape.faults/3
 	}
 	s.healed = 16*time.Second + s.between(0, 10*time.Second)
+	if s.shape.coldStart = coldStart; bounded || coldStart {
+		s.limitLoss()
+	}
 	hosts := 3
 	if sites {
 		hosts = s.drawSites()

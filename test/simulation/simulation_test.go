@@ -86,7 +86,8 @@ func TestSchedules(t *testing.T) {
 		for _, kind := range []uint64{0, guaranteedSeeds, diskSeeds} {
 			more = append(more, updateSeeds+kind+uint64(n)+*first)
 		}
-		more = append(more, version13Seeds+uint64(n)+*first, version13Seeds+guaranteedSeeds+uint64(n)+*first)
+		more = append(more, version13Seeds+uint64(n)+*first, version13Seeds+guaranteedSeeds+uint64(n)+*first,
+			boundedSeeds+uint64(n)+*first, coldStartSeeds+uint64(n)+*first)
 	}
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
@@ -124,6 +125,7 @@ func TestSchedules(t *testing.T) {
 		"acknowledged", "lost", "promotions", "abandon", "begin", "end", "mark rebuild", "recover", "recovered", "sync",
 		"agent: rewind", "agent: rebuild", "agent: fence", "agent: kill", "agent: stop cleanly", "agent: restart as primary",
 		"members wiped", "leaders", "burdened", "trouble", "catch up", "restored", "slot lost", "slot survived", "control file copied",
+		"cold starts", "beyond max loss", "commits kept", "agent: examine",
 		"site off", "site isolated", "site unprotected", "catch up at the site", "stayed at the site", "left the site", "survived a site",
 		"upgraded", "downgrade", "rollback by restart", "rollback by promote", "restart standby", "restarted in place", "disk: restarted in place",
 		"disk: given", "disk: go alone", "disk: rejoin", "disk: cut", "disk: abandon", "disk: unfence-peer", "split brains",
@@ -194,12 +196,19 @@ func TestMutants(t *testing.T) {
 		listShrinksAlone:      {"S13", 500, 10},
 		linkNotRecorded:       {"S14", 500, 14},
 		copiedControlTrusted:  {"S6", 500, 1},
+		waitsFromProcessStart: {"S4", 500, 1},
+		lossUnbounded:         {"S5", 500, 1},
+		surplusIgnored:        {"S6", 500, 1},
 	} {
 		t.Run(m.String(), func(t *testing.T) {
 			t.Parallel()
 			for i := range want.seeds + 1 {
 				seed := cmp.Or(i, want.known)
-				if m == copiedControlTrusted {
+				if m == waitsFromProcessStart {
+					seed += coldStartSeeds
+				} else if m >= lossUnbounded {
+					seed += boundedSeeds
+				} else if m == copiedControlTrusted {
 					seed += version13Seeds
 				} else if m == linkNotRecorded {
 					seed += upgradeSeeds

@@ -155,6 +155,8 @@ type View struct {
 	// moved up to the current time when the agent starts or resumes after a pause.
 	QuorumUntil time.Time
 
+	Examined Examined // result of the last ActionExamine
+
 	HasCommand   bool // true if the host has agent.rebuild_command
 	Unusable     Unusable
 	Replay       ReplayWatch
@@ -206,7 +208,7 @@ const StreamAfterRewindTimeout = 2 * time.Minute
 // Next returns the step that the agent should take next. It is level-triggered: once v shows the effect of a
 // step, Next stops returning that step.
 func Next(v View) Step {
-	s := v.askLeader(next(v))
+	s := v.askLeader(v.guardSurplus(next(v)))
 	s.For = v.purpose(s)
 	t, ok := v.Tried[s.Action]
 	if s.Action == ActionNone || !ok || t.For != s.For {
@@ -364,8 +366,8 @@ func (s Server) ranAsPrimary() bool { return s.WasPrimary && !s.Backup }
 // alone, even if the operator has promoted it. The one exception is a replaced primary that runs again, which
 // is stopped so that there are not two primaries.
 func nextDetached(v View, b *cluster.Backend) Step {
-	term := cluster.PrimaryTerm{Timeline: v.Server.Timeline, Backend: v.Backend}
-	replaced := v.Server.Timeline < v.State.Timeline && slices.Contains(v.State.PrimaryTerms, term)
+	ownTerm := func(t cluster.PrimaryTerm) bool { return t.Timeline == v.Server.Timeline && t.Backend == v.Backend }
+	replaced := v.Server.Timeline < v.State.Timeline && slices.ContainsFunc(v.State.PrimaryTerms, ownTerm)
 	if v.Managed && v.Server.State == cluster.ServerPrimary && replaced {
 		return nextFalsePrimary(v, b)
 	}
@@ -459,6 +461,13 @@ func nextStoppedPrimary(v View, b *cluster.Backend) Step {
 		return wait("the server has crashed; waiting for the leader to begin a failover")
 	}
 	return start
+}
+
+// untried returns the value of cluster.Local.Untried. It does not depend on the cluster state, which the member may not
+// have yet.
+func (v View) untried() bool {
+	mayStart := v.Server.State == cluster.ServerUnknown || v.Server.State == cluster.ServerStopped && !v.controlUnreadable()
+	return v.Stopped == StoppedBeforeAgent && mayStart && !v.Files.Marker && v.Tried[ActionStartPrimary].Count == 0
 }
 
 // replaceable reports whether the cluster state has another server that could be promoted.

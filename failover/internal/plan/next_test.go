@@ -28,6 +28,8 @@ var scriptStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 //	    fails the current step, either permanently or with a retry after 10 s
 //	checked
 //	    completes the current checkpoint step
+//	examined [span=SECONDS|gone]
+//	    completes the current examination, which without an argument has found no commit
 //	clock SECONDS
 //	    advances the clock
 //
@@ -39,7 +41,7 @@ func TestNext(t *testing.T) {
 			switch d.Cmd {
 			case "state":
 				v.State, v.Now, v.Tried = scriptState(t, d), scriptStart, map[Action]Attempt{}
-				v.Replay = ReplayWatch{}
+				v.Replay, v.Examined = ReplayWatch{}, Examined{}
 				v.QuorumUntil, v.Backend = v.Now.Add(time.Hour), "h2"
 				d.MaybeScanArgs(t, "me", &v.Backend)
 				return "ok"
@@ -57,6 +59,10 @@ func TestNext(t *testing.T) {
 			case "checked":
 				s := Next(v)
 				v.Tried[s.Action] = Attempt{For: s.For, Final: true}
+			case "examined":
+				var span int
+				v.Examined = Examined{Of: Next(v).Surplus, Commits: d.MaybeScanArgs(t, "span", &span), Gone: d.HasArg("gone")}
+				v.Examined.Span = time.Duration(span) * time.Second
 			case "clock":
 				n, err := strconv.Atoi(d.CmdArgs[0].Key)
 				if err != nil {
@@ -90,6 +96,10 @@ func scriptState(t *testing.T, d *datadriven.TestData) *cluster.State {
 		case "term":
 			tli, name, _ := strings.Cut(a.Vals[0], ":")
 			s.PrimaryTerms = append(s.PrimaryTerms, cluster.PrimaryTerm{Timeline: uint32(number(t, d, tli, 10)), Backend: name})
+		case "accepted": // applies to the preceding term
+			s.PrimaryTerms[len(s.PrimaryTerms)-1].LossAccepted = true
+		case "max-loss":
+			s.MaxLoss = time.Duration(number(t, d, a.Vals[0], 10)) * time.Second
 		case "failover":
 			s.FailoverOff = a.Vals[0] == "off"
 		case "new":
@@ -116,6 +126,8 @@ func scriptState(t *testing.T, d *datadriven.TestData) *cluster.State {
 				b.Role = cluster.RoleStandby
 			case "rebuild":
 				b.Rebuild = true
+			case "diverged":
+				b.Diverged, b.DivergedAfter = true, cluster.LSN(number(t, d, "0"+value, 16))
 			case "recovery":
 				id, place, _ := strings.Cut(value, ",")
 				b.Rebuild = true
@@ -177,6 +189,9 @@ func scriptServer(t *testing.T, d *datadriven.TestData, v *View) {
 			left, end, _ := strings.Cut(fork, "@")
 			s.RecordedTimeline = uint32(number(t, d, of, 10))
 			s.Recorded = []cluster.Fork{{Timeline: uint32(number(t, d, left, 10)), End: cluster.LSN(number(t, d, end, 16))}}
+		case "forked":
+			left, end, _ := strings.Cut(value, ":")
+			s.History = []cluster.Fork{{Timeline: uint32(number(t, d, left, 10)), End: cluster.LSN(number(t, d, end, 16))}}
 		case "wal-limit":
 			s.WALLimit = cluster.LSN(number(t, d, value, 16))
 		case "unused":
@@ -281,6 +296,9 @@ func showReport(l cluster.Local) string {
 		{"wants-rebuild", l.WantsRebuild != ""},
 		{fmt.Sprintf("%s=%.0f%%", l.Task, 100*l.Progress), l.Task != ""},
 		{"crashed-again", l.CrashedAgain},
+		{"keeps", l.Keeps != ""},
+		{"expendable", l.Expendable},
+		{"untried", l.Untried},
 	} {
 		if f.is {
 			b.WriteString(" " + f.word)

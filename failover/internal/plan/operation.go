@@ -194,7 +194,7 @@ func Report(v View) cluster.Local {
 		Backend: v.Backend, Server: s.State, Clean: s.Clean, WasPrimary: s.State == cluster.ServerStopped && s.WasPrimary && !s.Backup,
 		SystemID: s.SystemID, Timeline: s.Timeline, End: s.End, History: s.History, Marker: v.Files.Marker, DiskSlow: s.DiskSlow,
 		Delayed: s.Delayed, Fenced: v.Files.Fenced, NoHotStandby: s.NoHotStandby, Restores: s.Restores, Restart: v.Restart, WAL: s.WAL,
-		OldVersion: v.Files.Upgrade.Kept, Replayed: s.Replayed, WALLimit: s.WALLimit,
+		OldVersion: v.Files.Upgrade.Kept, Replayed: s.Replayed, WALLimit: s.WALLimit, Untried: v.untried(),
 	}
 	if v.State == nil {
 		return l
@@ -209,6 +209,9 @@ func Report(v View) cluster.Local {
 		l.Rebuilt = v.Files.Rebuilt == b.Recovery.ID
 	}
 	l.StaysStopped = s.State == cluster.ServerStopped && v.staysStopped()
+	if v.State.MaxLoss > 0 || v.State.KeepsCommits(v.Backend) {
+		l.Keeps, l.Expendable, _ = v.judgeSurplus()
+	}
 	v.reportReplay(&l)
 	if o := v.State.Operation; o != nil {
 		l.Operation = o.ID

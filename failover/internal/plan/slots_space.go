@@ -42,9 +42,10 @@ func (v SlotView) fillsDisk(s Slot, to cluster.LSN, needed bool) bool {
 }
 
 // givesUp reports whether the WAL that the slot s retains for another backend has to be given up for space. A backend
-// is absent if it is down or detached, unless it is being rewound or started.
+// is absent if it is down, detached or quarantined for its commits, unless it is being rewound or started.
 func (v SlotView) givesUp(s Slot, backend string) bool {
-	absent := v.State.Backend(backend).DownOrDetached() && !slices.Contains(v.Returning, backend)
+	unused := v.State.Backend(backend).DownOrDetached() || v.State.KeepsCommits(backend)
+	absent := unused && !slices.Contains(v.Returning, backend)
 	return v.fillsDisk(s, v.releaseTo(), !absent)
 }
 

@@ -34,7 +34,11 @@ func TestSlotsNeverFillTheDisk(t *testing.T) {
 		"a rebuild runs":           {40 * mb, status(cluster.StatusRecovering), ""},
 		"a rebuild fills the disk": {30 * mb, status(cluster.StatusRecovering), givenUp},
 		"a rewind runs":            {40 * mb, func(v *SlotView) { v.Returning = []string{"h3"} }, ""},
-		"the standby lags":         {40 * mb, status(cluster.StatusUp), ""},
+		"the server keeps commits": {1000 * mb, func(v *SlotView) {
+			status(cluster.StatusQuarantined)(v)
+			v.State.Problems = []cluster.Problem{{Kind: cluster.ProblemCommitsKept, Backend: "h3"}}
+		}, givenUp},
+		"the standby lags": {40 * mb, status(cluster.StatusUp), ""},
 
 		"other files fill the disk": {mb, func(v *SlotView) { status(cluster.StatusUp)(v); v.Slots[1].Restart = v.Redo - 100*mb }, ""},
 		"an unused mirror after a promotion": {mb, func(v *SlotView) {

@@ -28,6 +28,7 @@ const (
 	ActionConvert               // run pg_upgrade, and test the result on a private socket
 	ActionUndoConvert           // end a conversion that is not committed; restore the old data directory, or set it aside
 	ActionSwitchVersion         // stop the old server, and use the directories and programs of the new version from now on
+	ActionExamine               // look for commits in the WAL that the cluster lacks; it changes nothing
 )
 
 // String returns the name of the action as used in test scripts, the pgproxy log and cluster.Local.Task.
@@ -73,6 +74,8 @@ func (a Action) String() string {
 		return "undo conversion"
 	case ActionSwitchVersion:
 		return "switch version"
+	case ActionExamine:
+		return "examine"
 	}
 	return "unknown"
 }
@@ -87,7 +90,7 @@ func (a Action) Irreversible() bool {
 		ActionRewind, ActionRebuild, ActionConvert, ActionUndoConvert:
 		return true
 	case ActionNone, ActionStartStandby, ActionRestartStandby, ActionEndSenders, ActionCheckpoint, ActionDetach, ActionFollow, ActionFence, ActionCleanUp,
-		ActionSwitchVersion:
+		ActionSwitchVersion, ActionExamine:
 	}
 	return false
 }
@@ -103,8 +106,9 @@ type Step struct {
 	InPlace   bool   // true if ActionRebuild removes the old data first
 	// FromPrimary is true if ActionRebuild must use pg_basebackup.
 	FromPrimary bool
-	SetAside    bool // true if ActionUndoConvert must not leave the old data directory in place
-	Back        bool // true if ActionSwitchVersion returns to the old version; SetAside then applies too
+	SetAside    bool    // true if ActionUndoConvert must not leave the old data directory in place
+	Back        bool    // true if ActionSwitchVersion returns to the old version; SetAside then applies too
+	Surplus     Surplus // the WAL that ActionExamine reads
 	// For identifies the step and the cluster state that it is meant for. If it equals Attempt.For, the step
 	// is a retry.
 	For     string

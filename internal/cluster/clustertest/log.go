@@ -35,11 +35,12 @@ func (l *Log) Propose(ctx context.Context, c cluster.Command) (cluster.State, er
 	defer l.mu.Unlock()
 	old := l.state.Load()
 	next, err := cluster.Apply(*old, c)
-	if err != nil || next.Epoch == old.Epoch {
+	if err != nil || next.Epoch == old.Epoch && c.Kind != cluster.KindMarks {
 		return next, err
 	}
-	l.state.Store(&next)
-	l.changed.Notify()
+	if l.state.Store(&next); next.Epoch != old.Epoch {
+		l.changed.Notify()
+	}
 	return next, nil
 }
 

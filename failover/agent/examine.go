@@ -1,0 +1,44 @@
+package agent
+
+import (
+	"context"
+	"errors"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/commits"
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// examine looks for commits in the WAL that the cluster lacks, and leaves the result in t.
+func (a *Agent) examine(ctx context.Context, t *task) error {
+	a.preventPrimaryStart()
+	control, err := a.server.ReadControl(ctx)
+	if err != nil {
+		return err
+	}
+	own, err := readWALExtent(a.server.DataDir(), control.Checkpoint)
+	if err != nil {
+		return err
+	}
+	wal := commits.WAL{
+		Command: a.server.Command, DataDir: a.server.DataDir(), Segment: control.SegmentSize,
+		Timeline: own.Timeline, History: own.History, End: own.High,
+	}
+	e := plan.Examined{Of: t.step.Surplus}
+	e.Commits, e.Span, err = wal.Span(ctx, e.Of.From, e.Of.Limit)
+	if e.Gone = errors.Is(err, commits.ErrGone); err != nil && !e.Gone {
+		return err
+	}
+	t.examined = e
+	return nil
+}
+
+// primaryWAL returns the WAL that the last inspection has found flushed, if the server runs as a primary.
+func (a *Agent) primaryWAL() (commits.WAL, bool) {
+	l := a.local.Load()
+	wal := commits.WAL{
+		Command: a.server.Command, DataDir: *a.inspectedDir.Load(), Segment: a.server.Layout().Segment,
+		Timeline: l.Timeline, History: l.History, End: l.End,
+	}
+	return wal, l.Server == cluster.ServerPrimary && wal.Segment != 0
+}

@@ -1,0 +1,170 @@
+package commits
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/run"
+)
+
+// ErrGone means that pg_wal no longer has a part of the WAL.
+var ErrGone = errors.New("the WAL has been removed")
+
+// WAL describes the files in a server's pg_wal.
+type WAL struct {
+	// Command is local.Server.Command.
+	Command  func(ctx context.Context, program string, args ...string) *exec.Cmd
+	DataDir  string
+	Segment  uint64 // size of a segment in bytes
+	Timeline uint32
+	History  []cluster.Fork // of Timeline
+	End      cluster.LSN    // the WAL does not extend beyond this position
+}
+
+// Span reports whether applications have committed after the position from, and the time from their first commit to
+// their last. It stops reading as soon as that exceeds limit. Only then, or with a limit of 0, is it sure to have left
+// autovacuum out. The times are those of the server's clock, without its steps back.
+func (w WAL) Span(ctx context.Context, from cluster.LSN, limit time.Duration) (found bool, span time.Duration, err error) {
+	// Most rewinds discard little. Only a longer span is worth reading the earlier WAL that identifies autovacuum.
+	for _, start := range []cluster.LSN{from, w.leadIn(from)} {
+		var latest time.Time
+		var timeErr error
+		found, span = false, 0
+		_, err = w.read(ctx, start, from, func(r record) bool {
+			var at time.Time
+			if at, timeErr = r.committedAt(); timeErr != nil {
+				return false
+			}
+			switch passed := at.Sub(latest); {
+			case !found || passed < -time.Second: // Concurrent commits are only slightly out of order.
+				latest = at
+			case passed > 0:
+				latest, span = at, span+passed
+			}
+			found = true
+			return span <= limit
+		})
+		if err = cmp.Or(err, timeErr); err != nil || !found || span <= limit && limit > 0 {
+			break
+		}
+	}
+	return found, span, err
+}
+
+// QuietUntil returns the position of the first commit of an application after from. If there is none, found is false,
+// and the position is the end of the last record.
+func (w WAL) QuietUntil(ctx context.Context, from cluster.LSN) (until cluster.LSN, found bool, err error) {
+	end, err := w.read(ctx, w.leadIn(from), from, func(r record) bool {
+		until, found = r.start, true
+		return false
+	})
+	return cmp.Or(until, end), found, err
+}
+
+// leadIn returns a position before from at which reading can start, to see the beginnings of the open transactions.
+func (w WAL) leadIn(from cluster.LSN) cluster.LSN {
+	size := cluster.LSN(w.Segment)
+	start := from - from%size
+	if start >= size && w.has(start-size) {
+		return start - size
+	}
+	return start
+}
+
+// fileTimeline returns the timeline in the name of the segment that has a position. The segment with a fork belongs to
+// the new timeline.
+func (w WAL) fileTimeline(at cluster.LSN) uint32 {
+	return pgwal.TimelineOf(w.History, w.Timeline, at|cluster.LSN(w.Segment-1))
+}
+
+func (w WAL) has(at cluster.LSN) bool {
+	return disk.Exists(filepath.Join(w.DataDir, "pg_wal", pgwal.FileName(w.fileTimeline(at), uint64(at)/w.Segment, w.Segment)))
+}
+
+// read reads the records from start on, and calls commit for each commit of an application at or after from, until
+// that returns false. It returns the end of the last record that it has read.
+func (w WAL) read(ctx context.Context, start, from cluster.LSN, commit func(record) bool) (end cluster.LSN, err error) {
+	if from >= w.End {
+		return from, nil
+	}
+	size := cluster.LSN(w.Segment)
+	for at := from - from%size; at < w.End; at += size {
+		if !w.has(at) {
+			return 0, fmt.Errorf("read the WAL at %v: %w", max(at, from), ErrGone)
+		}
+	}
+	reading, stop := context.WithCancel(ctx)
+	defer stop()
+	var open transactions
+	visit := func(line string) {
+		r, ok := parseRecord(line)
+		if !ok || reading.Err() != nil {
+			return
+		}
+		if end = datadir.RecordEnd(r.start, r.length, w.Segment); r.manager == "XLOG" && r.kind == "SWITCH" {
+			end = (end + size - 1) / size * size
+		}
+		if open.commits(r) && r.start >= from && !commit(r) {
+			stop()
+		}
+	}
+	// pg_waldump reads the files of only one timeline.
+	for start < w.End && reading.Err() == nil {
+		timeline, next := w.fileTimeline(start), start-start%size+size
+		for next < w.End && w.fileTimeline(next) == timeline {
+			next += size
+		}
+		if err := w.dump(reading, timeline, start, min(next, w.End), visit); err != nil && reading.Err() == nil {
+			return 0, err
+		}
+		start = next
+	}
+	return max(end, from), ctx.Err()
+}
+
+// dump runs pg_waldump, and calls line for each line of its output.
+func (w WAL) dump(ctx context.Context, timeline uint32, start, end cluster.LSN, line func(string)) error {
+	cmd := w.Command(ctx, "pg_waldump", "--path="+filepath.Join(w.DataDir, "pg_wal"), fmt.Sprintf("--timeline=%d", timeline),
+		"--start="+start.String(), "--end="+end.String())
+	cmd.Env = append(cmd.Env, "TZ=UTC")
+	var stderr strings.Builder
+	cmd.Stdout, cmd.Stderr = &lineStarts{line: line}, &stderr
+	err := run.With(run.NoPrivileges, cmd.Run)
+	// pg_waldump fails at the end of the WAL, with one of these messages.
+	reachedEnd := strings.Contains(stderr.String(), "error in WAL record at") || strings.Contains(stderr.String(), "could not find a valid record after")
+	if err != nil && !reachedEnd {
+		return fmt.Errorf("run pg_waldump: %w: %s", err, strings.TrimSpace(stderr.String()))
+	}
+	return nil
+}
+
+// lineStarts is an io.Writer that calls line with the first maxLine bytes of each line.
+type lineStarts struct {
+	line    func(string)
+	pending []byte
+}
+
+// maxLine cuts the line of a commit with many subtransactions or invalidations. It leaves room for all block references.
+const maxLine = 64 << 10
+
+func (l *lineStarts) Write(data []byte) (int, error) {
+	for part := range bytes.Lines(data) {
+		l.pending = append(l.pending, part[:min(len(part), maxLine-len(l.pending))]...)
+		if part[len(part)-1] == '\n' {
+			l.line(strings.TrimSuffix(string(l.pending), "\n"))
+			l.pending = l.pending[:0]
+		}
+	}
+	return len(data), nil
+}

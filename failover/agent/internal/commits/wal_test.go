@@ -1,0 +1,142 @@
+package commits
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+)
+
+// server is a real primary whose WAL the tests read.
+type server struct {
+	*pgtest.Server
+	t *testing.T
+}
+
+func (s server) exec(statements ...string) {
+	s.t.Helper()
+	for _, sql := range statements {
+		if err := s.Exec(s.t.Context(), "postgres", sql); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+}
+
+// position flushes the WAL with a checkpoint, and returns its end.
+func (s server) position() cluster.LSN {
+	s.t.Helper()
+	s.exec("CHECKPOINT")
+	text, err := s.QueryValue(s.t.Context(), "postgres", "SELECT pg_current_wal_flush_lsn()::text")
+	at, parseErr := cluster.ParseLSN(text)
+	if err := errors.Join(err, parseErr); err != nil {
+		s.t.Fatal(err)
+	}
+	return at
+}
+
+func (s server) wal() WAL {
+	s.t.Helper()
+	text, err := s.QueryValue(s.t.Context(), "postgres", "SELECT '0/' || to_hex(pg_size_bytes(current_setting('wal_segment_size')))")
+	size, parseErr := cluster.ParseLSN(text)
+	if err := errors.Join(err, parseErr); err != nil {
+		s.t.Fatal(err)
+	}
+	return WAL{Command: s.Command, DataDir: s.DataDir, Segment: uint64(size), Timeline: 1, End: s.position()}
+}
+
+func startServer(t *testing.T) server {
+	s := server{pgtest.StartCluster(t, pgtest.Options{}).Primary(), t}
+	s.exec("ALTER SYSTEM SET autovacuum = off", "ALTER SYSTEM SET max_prepared_transactions = 1", "ALTER SYSTEM SET wal_keep_size = '1GB'")
+	if err := s.Restart(t.Context(), pgtest.StopFast); err != nil {
+		t.Fatal(err)
+	}
+	s.exec("CREATE TABLE t AS SELECT n, md5(n::text) FROM generate_series(1, 5000) n", "CREATE STATISTICS both_columns ON n, md5 FROM t", "CREATE SEQUENCE q")
+	return s
+}
+
+func TestWhichCommitsCount(t *testing.T) {
+	s := startServer(t)
+	for _, c := range []struct {
+		name          string
+		before, after []string
+		want          bool
+	}{
+		{name: "nothing"},
+		{name: "switch of the segment", after: []string{"SELECT pg_switch_wal()"}},
+		{name: "analyze", after: []string{"ANALYZE"}},
+		{name: "vacuum that truncates", before: []string{"DELETE FROM t WHERE n > 100"}, after: []string{"VACUUM (FREEZE, ANALYZE) t"}},
+		{name: "write probe", after: []string{"SELECT pg_logical_emit_message(true, 'pgproxy', '')"}},
+		{name: "rollback", after: []string{"BEGIN; INSERT INTO t VALUES (1); ROLLBACK"}},
+		{name: "insert", after: []string{"INSERT INTO t VALUES (1)"}, want: true},
+		{name: "insert and analyze", after: []string{"BEGIN; INSERT INTO t VALUES (1); ANALYZE t; COMMIT"}, want: true},
+		{name: "subtransaction", after: []string{"BEGIN; SAVEPOINT a; INSERT INTO t VALUES (1); COMMIT"}, want: true},
+		{name: "message with data", after: []string{"SELECT pg_logical_emit_message(true, 'outbox', '0123456789')"}, want: true},
+		{name: "sequence", after: []string{"SELECT nextval('q')"}, want: true},
+		{name: "truncate", after: []string{"TRUNCATE t"}, want: true},
+		{name: "prepared", before: []string{"BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'p'"}, after: []string{"COMMIT PREPARED 'p'"}, want: true},
+	} {
+		s.exec(c.before...)
+		from := s.position()
+		s.exec(c.after...)
+		wal := s.wal()
+		if found, _, err := wal.Span(t.Context(), from, 0); err != nil || found != c.want {
+			t.Errorf("%s: Span finds a commit = %t, %v; want %t", c.name, found, err, c.want)
+		}
+		if until, found, err := wal.QuietUntil(t.Context(), from); err != nil || found != c.want || (until < wal.End) != c.want || until < from {
+			t.Errorf("%s: QuietUntil(%v) = %v, %t, %v; want a commit = %t in WAL that ends at %v", c.name, from, until, found, err, c.want, wal.End)
+		}
+	}
+}
+
+// TestEarlierRecordsCount checks a transaction that has written its rows long before the WAL that is read.
+func TestEarlierRecordsCount(t *testing.T) {
+	s := startServer(t)
+	conn, err := s.Conn(t.Context(), "postgres", pgtest.Superuser)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(t.Context())
+	if _, err := conn.Exec(t.Context(), "BEGIN; INSERT INTO t VALUES (1)"); err != nil {
+		t.Fatal(err)
+	}
+	s.exec("SELECT pg_switch_wal()", "CHECKPOINT", "SELECT pg_switch_wal()", "CHECKPOINT", "SELECT pg_switch_wal()")
+	from := s.position()
+	if _, err := conn.Exec(t.Context(), "ANALYZE t; COMMIT"); err != nil {
+		t.Fatal(err)
+	}
+	if found, _, err := s.wal().Span(t.Context(), from, 0); err != nil || !found {
+		t.Errorf("Span finds a commit = %t, %v; want true", found, err)
+	}
+}
+
+func TestSpan(t *testing.T) {
+	s := startServer(t)
+	from := s.position()
+	s.exec("INSERT INTO t VALUES (1)", "SELECT pg_switch_wal()", "SELECT pg_sleep(0.3)", "INSERT INTO t VALUES (2)")
+	second := s.position()
+	s.exec("SELECT pg_sleep(0.3)", "ALTER SYSTEM SET autovacuum = on", "ALTER SYSTEM SET autovacuum_naptime = 1",
+		"ALTER SYSTEM SET autovacuum_analyze_threshold = 0", "SELECT pg_reload_conf()")
+	await.Until(t, "autovacuum has analyzed t", func(ctx context.Context) error {
+		return s.AwaitTrue(ctx, "SELECT last_autoanalyze IS NOT NULL FROM pg_stat_user_tables WHERE relname = 't'")
+	})
+	wal := s.wal()
+	if found, span, err := wal.Span(t.Context(), from, time.Hour); err != nil || !found || span < 300*time.Millisecond {
+		t.Errorf("Span = %t, %v, %v; want at least 300ms", found, span, err)
+	}
+	if found, span, err := wal.Span(t.Context(), second, 0); err != nil || found {
+		t.Errorf("Span of autovacuum's WAL = %t, %v, %v; want no commit", found, span, err)
+	}
+	if err := os.Remove(filepath.Join(s.DataDir, "pg_wal", pgwal.FileName(1, uint64(from)/wal.Segment, wal.Segment))); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := wal.Span(t.Context(), from, time.Hour); !errors.Is(err, ErrGone) {
+		t.Errorf("Span without its first segment: %v, want %v", err, ErrGone)
+	}
+}
