@@ -53,6 +53,7 @@ type Upstream struct {
 	limitsChanged notify.Signal          // wakes enforceLimits
 	counts        *clientCounts
 	served        atomic.Uint64 // number of sessions so far
+	damage        chan Damage
 	suspectErrors atomic.Uint64 // number of errors that suggest that the primary cannot write
 
 	mu struct {
@@ -80,6 +81,7 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 	u := &Upstream{
 		name: name, server: s, health: deps.HealthStats, log: deps.Logger, reachable: make(chan struct{}),
 		switchoverDrain: newSwitchoverDrain(deps.Nudge), counts: newClientCounts(), limitsChanged: notify.NewSignal(),
+		damage: make(chan Damage, damageQueue),
 	}
 	u.serving, u.stopServing = context.WithCancelCause(context.Background())
 	u.mu.byID = make(map[uint64]*clientSession)

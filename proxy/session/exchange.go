@@ -42,6 +42,7 @@ type coldState struct {
 	long     *longStatement // long statement being streamed to the server, or nil
 	// suspect is the prepared statement in whose place the client's simple query is running, or nil (constants.go).
 	suspect *autoStatement
+	damage  *damage // see inspectDamage
 	// deferred holds messages for the client that must wait until a partly forwarded server message is
 	// complete.
 	deferred []byte

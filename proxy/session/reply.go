@@ -227,6 +227,9 @@ func (c *Core) handleReady(slot Slot, body []byte) bool {
 		}
 		return false
 	}
+	if slot == Primary {
+		c.exchange.confirmDamage()
+	}
 	c.router.noteResponse(slot)
 	c.exchange.endBatch(slot, &done)
 	if done.replacesFlush { // this Sync replaced a Flush; the client's batch continues
@@ -263,6 +266,7 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 		c.env.SuspectPrimary()
 	}
 	c.exchange.inspectConflict(s, code, body)
+	c.exchange.inspectDamage(slot, code, body)
 	if isFatal(body) {
 		s.status = serverEnding
 		s.noteWarning(body)

@@ -165,6 +165,7 @@ func (s *stack) start(start func(name string, run func(context.Context) error)) 
 	}
 	if s.writes != nil {
 		start("writes", s.writes.Run)
+		start("damage", s.recordDamage)
 	}
 }
 
