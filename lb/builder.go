@@ -505,7 +505,7 @@ func (b *graphBuilder) prune() {
 				callers[to] = append(callers[to], int32(i))
 			}
 		}
-		b.anyAsks = b.anyAsks || n.facts&factAsks != 0
+		b.anyAsks = b.anyAsks || reached&factAsks != 0
 		b.unknownNameFacts |= n.facts&factMovesMeaning | reached&factLocks
 		if n.userDefined || reached != 0 || n.read >= 0 || n.written >= 0 {
 			effective = append(effective, int32(i))
