@@ -116,7 +116,8 @@ func (s *clientSession) limitQueuedWait() {
 	switch waits := s.queuedForPrimary() && !s.over(); {
 	case !waits:
 		s.stopPauseTimer()
-	case s.mu.pauseTimer == nil && s.mu.core.AnswerHousekeeping():
+	case s.mu.core.AnswerHousekeeping():
+		s.stopPauseTimer()
 		s.noteProgress()
 	case s.mu.pauseTimer == nil:
 		var timer *time.Timer

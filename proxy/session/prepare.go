@@ -181,6 +181,19 @@ func (p preparer) ensureQueried(m *message) {
 	}
 }
 
+// ensureForLong is ensureQueried for a query that is streamed, and whose beginning is b. It sees only the names before the
+// first parenthesis or string, because the classifier needs these to be closed.
+func (p preparer) ensureForLong(m message, b []byte) {
+	sql := b[pgwire.HeaderLen:min(len(b), maxWholeMessage)]
+	if end := bytes.IndexAny(sql, "('$"); end >= 0 {
+		sql = sql[:end]
+	}
+	if len(p.known) > 0 && (lb.Mentions(sql, "execute") || lb.Mentions(sql, "deallocate") || lb.Mentions(sql, "prepare")) {
+		m.verdict = p.verdictOn(sql)
+		p.ensureQueried(&m)
+	}
+}
+
 // queriesPrepared reports whether the message may read pg_prepared_statements in session mode, where that
 // view should list the client's statements.
 func (n *statements) queriesPrepared(m *message, b []byte) bool {

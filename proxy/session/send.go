@@ -60,6 +60,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	case pgwire.Query:
 		if long {
 			e.verdict = pendingVerdict
+			x.preparer(slot).ensureForLong(*m, b)
 			break
 		}
 		x.prepareQuery(slot, m, &e, b)

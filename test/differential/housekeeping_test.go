@@ -1,6 +1,9 @@
 package differential
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -8,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -143,6 +147,22 @@ func TestRefusedBatches(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestPreparedLock checks that a session keeps the lock of a function that it has called through EXECUTE. No other code in
+// the database may leave state.
+func TestPreparedLock(t *testing.T) {
+	s := newStage(t, "mode: transaction", plainStage)
+	must(t, s.changeSchema(t.Context(), "CREATE FUNCTION take_lock() RETURNS void LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_lock(7); END'"))
+	must(t, s.awaitSchema(t.Context()))
+	conn := dial(t, s.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser))
+	defer conn.Close(t.Context())
+	must(t, conn.Exec(t.Context(), "PREPARE locks AS SELECT take_lock()").Close())
+	must(t, conn.Exec(t.Context(), "EXECUTE locks").Close())
+	await.Until(t, "the lock pins the session", func(ctx context.Context) error {
+		all, err := s.operator.Sessions(ctx)
+		return errors.Join(err, await.Equal(strings.Contains(fmt.Sprint(all), "advisory lock"), true))
+	})
 }
 
 // splitReports separates the ParameterStatus messages, in sorted order, from the other responses.

@@ -75,7 +75,7 @@ func (w *renameWriter) command() []string {
 // pipeline returns one or two batches.
 func (w *renameWriter) pipeline() (all batch) {
 	for range 1 + w.IntN(2) {
-		switch w.IntN(12) {
+		switch w.IntN(14) {
 		case 0:
 			all = append(all, queries(w.pick("BEGIN", "BEGIN", "BEGIN READ ONLY"))...)
 		case 1, 2:
@@ -84,6 +84,8 @@ func (w *renameWriter) pipeline() (all batch) {
 			all = append(all, queries(append(w.command(), "DISCARD ALL")[:1+w.IntN(2)]...)...)
 		case 5:
 			all = append(all, queries(strings.Join(w.command(), "; "))...)
+		case 6: // pgproxy streams a query of this length.
+			all = append(all, queries(w.pick("EXECUTE ", "DEALLOCATE ")+w.name()+strings.Repeat(" ", 600_000))...)
 		default:
 			all = append(all, w.extended()...)
 		}
@@ -134,7 +136,7 @@ func printed(messages batch) string {
 	for _, m := range messages {
 		fmt.Fprintf(&out, "%T%v ", m, m)
 	}
-	return strings.NewReplacer("*pgproto3.", "", "&", "", " []", "").Replace(out.String())
+	return strings.NewReplacer("*pgproto3.", "", "&", "", " []", "", strings.Repeat(" ", 100), "").Replace(out.String())
 }
 
 // roundTrip sends whole batches at once, and returns the responses. Of errors and notices, it returns the severity and the code.
@@ -160,6 +162,9 @@ func roundTrip(t *testing.T, conn *pgconn.PgConn, messages batch) (responses []s
 				return append(responses, text)
 			}
 		case *pgproto3.NoticeResponse:
+			if m.Code == "42622" { // A failed transaction can reject a statement before it has truncated a name.
+				continue
+			}
 			text = m.Severity + " " + m.Code
 		case *pgproto3.RowDescription:
 			for _, f := range m.Fields {
