@@ -2,6 +2,7 @@ package configs
 
 import (
 	"slices"
+	"time"
 
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/timing"
@@ -40,5 +41,13 @@ func (v validator) tolerance() {
 	agents := v.Partial() || slices.ContainsFunc(v.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" })
 	if f.Tolerance > 0 && f.Tolerance != timing.DefaultTolerance && (f.Mode == failover.ModeExternal || f.Mode == failover.ModeManaged && !agents) {
 		v.warning("failover.tolerance", "has no effect while another tool may promote a server at any time; remove the key")
+	}
+}
+
+// maxLoss warns if the probes are so rare that an idle primary seems to have more commits than failover.max_loss allows.
+func (v validator) maxLoss() {
+	limit, interval := time.Duration(v.Failover.MaxLoss), v.Health.Interval
+	if least := interval + 3*timing.MarksInterval; limit > 0 && limit < least && interval > timing.MarksInterval && v.Failover.Mode == failover.ModeManaged {
+		v.warning("health.interval", "the time between two probes counts toward failover.max_loss, and could block a failover; set that key to at least %v", least)
 	}
 }

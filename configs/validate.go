@@ -341,6 +341,7 @@ func (v validator) failover() {
 	oneOf(v, "failover.mode", f.Mode, failover.ModeManaged, failover.ModeExternal, failover.ModePatroni, failover.ModeOff)
 	v.patroni()
 	v.tolerance()
+	v.maxLoss()
 	v.duration("failover.fence_after", f.FenceAfter, time.Second, day)
 	v.duration("failover.restart_wait", f.RestartWait, 0, day)
 	v.duration("failover.start_wait", f.StartWait, 0, day)

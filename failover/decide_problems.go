@@ -280,7 +280,7 @@ func reportBlockedFailover(p *pass) {
 		return
 	}
 	if old.Name == p.state.Former { // Only this obstacle lasts after a failover was given up, or the server was detached.
-		if why := p.whyNoFailover(old); old.DownOrDetached() && why.Is(cause.BeyondMaxLoss) {
+		if why := p.whyNoFailover(old); old.DownOrDetached() && why.Is(cause.BeyondMaxLoss, cause.BeyondRecord) {
 			p.setNotReplaced(old, cause.NotReplaced, why)
 		}
 		return

@@ -293,15 +293,12 @@ func parseReplica(values [][]byte) replica {
 	return rep
 }
 
-// maxCheckpointRecord exceeds the size of a checkpoint record and a page header.
-const maxCheckpointRecord = 256
-
 // run describes the WAL of a primary. Recovery has ended at the last complete record. A server that has needed no
 // recovery had a checkpoint as its last record.
 func (f *serverInfo) run() (r cluster.Run) {
 	r.Ended = f.ended
 	if end := max(f.replayed, f.checkpoint); end > 0 {
-		r.Origin = end + maxCheckpointRecord
+		r.Origin = end + cluster.OriginMargin
 	}
 	for _, rep := range f.replicas {
 		if rep.state == "streaming" && !rep.receiver && rep.replay <= f.insert {

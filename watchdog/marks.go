@@ -28,7 +28,7 @@ func (l *leadership) runMarks(ctx context.Context) {
 			marks = s.MarksAfter(probeOfPrimary(s, connected))
 			marks.Flushed = cluster.Reports(l.reports()).Flushed(s, marks.Flushed)
 		}
-		if due { // Clients commit during the first phases of a switchover too.
+		if due || s.Marks.Commits == nil { // Clients commit during the first phases of a switchover too.
 			marks.Commits = commits.Next(s, connected, marks.Flushed, time.Now())
 		}
 		marks.Lease = longest

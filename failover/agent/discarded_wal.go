@@ -62,10 +62,13 @@ func (a *Agent) reportUnknownLoss(code cause.Code) {
 func (a *Agent) readLoss(ctx context.Context, timeline uint32, left cluster.LSN) (cluster.Loss, error) {
 	ctx, cancel := context.WithTimeout(ctx, lossTimeout)
 	defer cancel()
+	wal, err := a.stoppedWAL(ctx)
+	if err != nil || wal.End <= left {
+		return cluster.Loss{}, err
+	}
 	// pg_waldump reports an error when it reaches the end of the WAL, and a different error if no record
 	// follows the start position.
-	out, err := a.server.Command(ctx, "pg_waldump", "--path="+a.Paths().Data+"/pg_wal", "--timeline="+strconv.FormatUint(uint64(timeline), 10),
-		"--start="+left.String(), "--stats=record").Output()
+	out, err := wal.Dump(ctx, timeline, left, wal.End, "--stats=record").Output()
 	if ctx.Err() != nil {
 		return cluster.Loss{}, fmt.Errorf("run pg_waldump: %w", ctx.Err())
 	}

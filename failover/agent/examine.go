@@ -12,17 +12,9 @@ import (
 // examine looks for commits in the WAL that the cluster lacks, and leaves the result in t.
 func (a *Agent) examine(ctx context.Context, t *task) error {
 	a.preventPrimaryStart()
-	control, err := a.server.ReadControl(ctx)
+	wal, err := a.stoppedWAL(ctx)
 	if err != nil {
 		return err
-	}
-	own, err := readWALExtent(a.server.DataDir(), control.Checkpoint)
-	if err != nil {
-		return err
-	}
-	wal := commits.WAL{
-		Command: a.server.Command, DataDir: a.server.DataDir(), Segment: control.SegmentSize,
-		Timeline: own.Timeline, History: own.History, End: own.High,
 	}
 	e := plan.Examined{Of: t.step.Surplus}
 	e.Commits, e.Span, err = wal.Span(ctx, e.Of.From, e.Of.Limit)
@@ -31,6 +23,22 @@ func (a *Agent) examine(ctx context.Context, t *task) error {
 	}
 	t.examined = e
 	return nil
+}
+
+// stoppedWAL returns the WAL that the server's files hold. It needs no running server.
+func (a *Agent) stoppedWAL(ctx context.Context) (commits.WAL, error) {
+	control, err := a.server.ReadControl(ctx)
+	if err != nil {
+		return commits.WAL{}, err
+	}
+	own, err := readWALExtent(a.server.DataDir(), control.Checkpoint)
+	if err != nil {
+		return commits.WAL{}, err
+	}
+	return commits.WAL{
+		Command: a.server.Command, DataDir: a.server.DataDir(), Segment: control.SegmentSize,
+		Timeline: own.Timeline, History: own.History, End: own.High,
+	}, nil
 }
 
 // primaryWAL returns the WAL that the last inspection has found flushed, if the server runs as a primary.

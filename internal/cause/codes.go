@@ -74,6 +74,7 @@ const (
 	PrimaryCanRestart Code = "primary_can_restart"
 	PromotionGivenUp  Code = "promotion_given_up"
 	CommitsAtRisk     Code = "commits_at_risk"
+	BeyondRecord      Code = "beyond_record"
 	BeyondMaxLoss     Code = "beyond_max_loss"
 	LostFlushedWAL    Code = "lost_flushed_wal"
 	StandbysDamaged   Code = "standbys_damaged"

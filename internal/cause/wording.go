@@ -31,6 +31,7 @@ var Wording = map[Code]string{
 	Restored:           "it has lost WAL, so it stays stopped",
 	CommitsAtRisk:      "{quote}; start that server, or give up those commits with pgproxy promote {standby} --accept-loss",
 	BeyondMaxLoss:      "{standby} may lack up to {duration} of commits, which exceeds failover.max_loss; start {primary}, or give them up with pgproxy promote {standby} --accept-loss",
+	BeyondRecord:       "{standby} may lack commits of any age, which exceeds failover.max_loss; start {primary}, or give them up with pgproxy promote {standby} --accept-loss",
 	LostFlushedWAL:     "{backend} has lost WAL that it had flushed; start {primary}, or give up that WAL with pgproxy promote {standby} --accept-loss",
 	GivenUpTwice:       "two failovers have just been given up; use pgproxy promote NODE, or pgproxy detach {primary} if it has stopped",
 	StandbysDamaged:    "the new WAL of {backend} may have damaged the standbys; save the missing rows from a standby, and then run pgproxy adopt {backend}",

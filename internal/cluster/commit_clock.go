@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -16,6 +15,9 @@ type CommitClock struct {
 	// commits, so that an idle cluster writes nothing.
 	quiet time.Duration
 	ended uint64 // Run.Ended of that probe
+	// origin is the Run.Origin of that probe. down is the last time at which no member has used a primary.
+	origin LSN
+	down   time.Duration
 }
 
 // NewCommitClock returns the clock of a leader that takes office at now. It assumes that its predecessor has failed
@@ -35,24 +37,35 @@ func (k *CommitClock) Next(s *State, reports Reports, flushed map[string]LSN, no
 		return nil
 	}
 	if primary == nil {
+		k.down = now.Sub(k.zero)
 		return old
 	}
 	o, _ := reports.LastReady(primary)
-	probed := o.Role == RolePrimary && s.OnTimeline(o.SystemID, o.Timeline) && o.Run.Ended > 0
-	if !probed && old == nil {
+	probed := o.Role == RolePrimary && s.OnTimeline(o.SystemID, o.Timeline) && o.Run.Ended > 0 && s.AheadAtStart(o) == ""
+	if !probed && primary.Status == StatusDown {
+		k.down = now.Sub(k.zero)
+	}
+	l := reports.agent(primary)
+	var next Commits
+	switch {
+	case old != nil:
+		next = *old
+	case probed && l.IsPrimaryOn(s.Timeline):
+		// Unlike the probe's position, the agent's is flushed, so the standbys that stream have it.
+		next = Commits{Batches: []Batch{{End: l.End, Since: beforeRecord}}}
+	case !probed || primary.Agent != "":
 		return nil
 	}
-	next := *cmp.Or(old, &Commits{})
 	if k.ended == next.Ended {
 		next.Seen = max(next.Seen, k.quiet)
 	}
 	if probed {
 		if o.Run.Ended != next.Ended {
-			next.Batches = append(slices.Clip(next.Batches), Batch{End: o.LSN, Since: next.Seen})
+			next.Batches = append(slices.Clip(next.Batches), k.newBatches(&next, o)...)
 		}
 		next = *next.upTo(o.LSN) // A crash loses the WAL that was not flushed.
 		next.Ended, next.Seen, next.Until = o.Run.Ended, max(next.Seen, o.At.Add(-o.ProbeDuration).Sub(k.zero)), now.Sub(k.zero)
-		k.quiet, k.ended = next.Seen, next.Ended
+		k.quiet, k.ended, k.origin = next.Seen, next.Ended, o.Run.Origin
 	} else {
 		next.Until = max(next.Until, next.Seen, reports.lastWrite().Sub(k.zero))
 	}
@@ -62,7 +75,7 @@ func (k *CommitClock) Next(s *State, reports Reports, flushed map[string]LSN, no
 			positions = append(positions, flushed[b.Name])
 		}
 	}
-	if l := reports.agent(primary); l.IsPrimaryOn(s.Timeline) {
+	if l.IsPrimaryOn(s.Timeline) {
 		next.Batches = withoutQuiet(next.Batches, l.Quiet)
 	}
 	next.Batches = thinned(next.Batches, positions, next.Until)
@@ -75,6 +88,16 @@ func (k *CommitClock) Next(s *State, reports Reports, flushed map[string]LSN, no
 		return old
 	}
 	return &next
+}
+
+// newBatches returns the batches for the commits between the last probe in c and the probe o. If the primary has started
+// or was promoted meanwhile, the commits after that are not older than the end of the outage.
+func (k *CommitClock) newBatches(c *Commits, o Observation) []Batch {
+	started := max(o.Run.Origin, OriginMargin) - OriginMargin
+	if k.down <= c.Seen || o.Run.Origin == k.origin || started == 0 {
+		return []Batch{{End: o.LSN, Since: c.Seen}}
+	}
+	return []Batch{{End: max(started, c.End()), Since: c.Seen}, {End: o.LSN, Since: k.down}}
 }
 
 // lastWrite returns when a write through any member has last succeeded, or the zero time.

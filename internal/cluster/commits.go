@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -27,6 +28,12 @@ type Batch struct {
 	End   LSN           `json:"end"`   // a standby with this much WAL has them all
 	Since time.Duration `json:"since"` // none of them is older
 }
+
+// beforeRecord is the Since of the commits that precede the first record. Their age is unknown.
+const beforeRecord = -1
+
+// anyAge is the result of MayLack for such commits.
+const anyAge = time.Duration(math.MaxInt64)
 
 // Stretch is a part of the primary's WAL.
 type Stretch struct {
@@ -90,7 +97,9 @@ func (s *State) MayLack(end LSN) (span time.Duration, known bool) {
 	}
 	first := c.Seen
 	if i := slices.IndexFunc(c.Batches, func(b Batch) bool { return b.End > end }); i >= 0 {
-		first = c.Batches[i].Since
+		if first = c.Batches[i].Since; first == beforeRecord {
+			return anyAge, true
+		}
 	} else if !c.blind() {
 		return 0, true
 	}
@@ -104,7 +113,9 @@ func (s *State) BeyondMaxLoss(standby string, end LSN) *cause.Cause {
 	if s.Sync.Method != SyncNone || s.OnDisk(s.LastPrimary()) || standby == s.LastPrimary() {
 		return nil
 	}
-	if span, _ := s.MayLack(end); span > s.MaxLoss {
+	if span, _ := s.MayLack(end); span == anyAge {
+		return &cause.Cause{Code: cause.BeyondRecord, Standby: standby, Primary: s.LastPrimary()}
+	} else if span > s.MaxLoss {
 		return &cause.Cause{Code: cause.BeyondMaxLoss, Standby: standby, Primary: s.LastPrimary(), Duration: span}
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
@@ -20,6 +21,7 @@ type recorder struct {
 	flushed LSN    // the standby's position
 	quiet   []Stretch
 	outcome *Outcome
+	origin  LSN  // the end of the WAL at the primary's start
 	blind   bool // the probes fail
 	writes  int  // number of Raft log entries
 }
@@ -57,8 +59,8 @@ func (r *recorder) apply(c Command) {
 func (r *recorder) pass(d time.Duration) {
 	for ; d > 0; d -= timing.MarksInterval {
 		r.now = r.now.Add(timing.MarksInterval)
-		probe := ProbeResult{Backend: "h1", Ready: !r.blind, Role: RolePrimary, SystemID: 7, Timeline: 1, LSN: r.lsn, Run: Run{Ended: r.ended}}
-		local := &Local{Backend: "h1", Server: ServerPrimary, Timeline: 1, Quiet: r.quiet}
+		probe := ProbeResult{Backend: "h1", Ready: !r.blind, Role: RolePrimary, SystemID: 7, Timeline: 1, LSN: r.lsn, PostmasterAt: time.Unix(int64(r.origin), 0), Run: Run{Ended: r.ended, Origin: r.origin + OriginMargin}}
+		local := &Local{Backend: "h1", Server: ServerPrimary, Timeline: 1, End: r.lsn, Quiet: r.quiet}
 		reports := Reports{"h1": {At: r.now, Report: Report{Probes: []ProbeResult{probe}, Local: local, Outcome: r.outcome}}}
 		marks := Marks{Lease: time.Second, Flushed: map[string]LSN{"h2": r.flushed}}
 		if marks.Commits = r.clock.Next(&r.state, reports, marks.Flushed, r.now); !marks.Equal(r.state.Marks) {
@@ -105,6 +107,41 @@ func TestWritesWithoutProbesCount(t *testing.T) {
 	r.blind = false
 	r.pass(timing.MarksInterval)
 	r.expect("after a probe that shows no commit", 0, 0)
+}
+
+func TestCommitsBeforeTheRecordHaveAnyAge(t *testing.T) {
+	r := newRecorder(t)
+	r.state.Marks.Commits, r.flushed = nil, 50
+	r.pass(timing.MarksInterval)
+	if why := r.state.BeyondMaxLoss("h2", r.flushed); !why.Is(cause.BeyondRecord) {
+		t.Errorf("BeyondMaxLoss = %v for a standby that was behind before the first record, want %s", why, cause.BeyondRecord)
+	}
+	r.flushed = r.lsn
+	r.expect("after the standby has caught up", 0, 0)
+}
+
+func TestOutageIsNoCommit(t *testing.T) {
+	r := newRecorder(t)
+	r.commit() // No probe sees this one before the crash.
+	r.blind, r.state.Backends[0].Status = true, StatusDown
+	r.pass(5 * time.Minute)
+	r.blind, r.origin = false, r.lsn
+	r.commit()
+	r.pass(timing.MarksInterval)
+	r.expect("a standby that lacks the commits before and after the outage", 5*time.Minute, 6*time.Minute)
+	r.flushed = r.origin
+	r.expect("a standby that lacks only the commit after it", time.Second, 10*time.Second)
+}
+
+func TestRestoredPrimaryErasesNoCommit(t *testing.T) {
+	r := newRecorder(t)
+	r.lsn = 10000
+	r.commit()
+	r.pass(10 * time.Minute)
+	r.state.Marks.Replicated, r.state.Marks.Flushed["h2"], r.flushed = 5000, 5000, 5000
+	r.lsn, r.origin = 1000, 1000
+	r.pass(timing.MarksInterval)
+	r.expect("after a probe of the restored primary", 10*time.Minute, 11*time.Minute)
 }
 
 func TestCommitsOutlastPromotion(t *testing.T) {

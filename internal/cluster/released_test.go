@@ -26,6 +26,8 @@ var frozenLevels = []int{Release110, Release120, Release130, Release140}
 // Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
 var unreleased = []string{
 	"cause.Code = beyond_max_loss",
+	"cause.Code = beyond_record",
+	"cause.Code = keeps_commits",
 	"cause.Code = old_data_gone",
 	"cluster.Backend damage,omitzero cluster.Damage",
 	"cluster.Backend diverged,omitempty bool",

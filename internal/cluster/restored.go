@@ -35,6 +35,9 @@ type Run struct {
 	Ended uint64 `json:"ended,omitempty"`
 }
 
+// OriginMargin is the part of Run.Origin that allows for a checkpoint record and a page header.
+const OriginMargin = 256
+
 // Comparable reports whether the WAL of a backend counts as evidence against the last primary.
 func (s *State) Comparable(backend string) bool {
 	b := s.Backend(backend)

@@ -463,10 +463,12 @@ func nextStoppedPrimary(v View, b *cluster.Backend) Step {
 	return start
 }
 
-// untried returns the value of cluster.Local.Untried. It does not depend on the cluster state, which the member may not
-// have yet.
+// untried returns the value of cluster.Local.Untried. It does not need the cluster state, which the member may not have yet.
 func (v View) untried() bool {
 	mayStart := v.Server.State == cluster.ServerUnknown || v.Server.State == cluster.ServerStopped && !v.controlUnreadable()
+	if v.State != nil && v.State.Backend(v.Backend) != nil && v.isOtherCluster() {
+		return false
+	}
 	return v.Stopped == StoppedBeforeAgent && mayStart && !v.Files.Marker && v.Tried[ActionStartPrimary].Count == 0
 }
 

@@ -133,10 +133,17 @@ func (w WAL) read(ctx context.Context, start, from cluster.LSN, commit func(reco
 	return max(end, from), ctx.Err()
 }
 
+// Dump returns the command with which pg_waldump reads the files of one timeline from start to end. It names the first
+// and the last file. Otherwise pg_waldump takes the segment size from any file, and fails if that is a preallocated one.
+func (w WAL) Dump(ctx context.Context, timeline uint32, start, end cluster.LSN, options ...string) *exec.Cmd {
+	file := func(at cluster.LSN) string { return pgwal.FileName(timeline, uint64(at)/w.Segment, w.Segment) }
+	return w.Command(ctx, "pg_waldump", append(options, "--path="+filepath.Join(w.DataDir, "pg_wal"),
+		"--start="+start.String(), "--end="+end.String(), file(start), file(end-1))...)
+}
+
 // dump runs pg_waldump, and calls line for each line of its output.
 func (w WAL) dump(ctx context.Context, timeline uint32, start, end cluster.LSN, line func(string)) error {
-	cmd := w.Command(ctx, "pg_waldump", "--path="+filepath.Join(w.DataDir, "pg_wal"), fmt.Sprintf("--timeline=%d", timeline),
-		"--start="+start.String(), "--end="+end.String())
+	cmd := w.Dump(ctx, timeline, start, end)
 	cmd.Env = append(cmd.Env, "TZ=UTC")
 	var stderr strings.Builder
 	cmd.Stdout, cmd.Stderr = &lineStarts{line: line}, &stderr

@@ -133,6 +133,15 @@ func TestSpan(t *testing.T) {
 	if found, span, err := wal.Span(t.Context(), second, 0); err != nil || found {
 		t.Errorf("Span of autovacuum's WAL = %t, %v, %v; want no commit", found, span, err)
 	}
+	// pg_waldump may find any of these preallocated files first.
+	for n := range uint64(200) {
+		if err := os.WriteFile(filepath.Join(s.DataDir, "pg_wal", pgwal.FileName(1, 1000+n, wal.Segment)), make([]byte, 8192), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if found, _, err := wal.Span(t.Context(), from, time.Hour); err != nil || !found {
+		t.Errorf("Span next to preallocated segments = %t, %v; want a commit", found, err)
+	}
 	if err := os.Remove(filepath.Join(s.DataDir, "pg_wal", pgwal.FileName(1, uint64(from)/wal.Segment, wal.Segment))); err != nil {
 		t.Fatal(err)
 	}
