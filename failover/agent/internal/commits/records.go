@@ -54,7 +54,8 @@ var (
 // harmless reports whether a transaction can write the record without changing an application's data.
 func (r record) harmless() bool {
 	switch r.manager + " " + r.kind {
-	case "Heap INPLACE", "Storage TRUNCATE", "XLOG FPI_FOR_HINT", "Transaction INVALIDATION", "Standby LOCK", "Standby INVALIDATIONS":
+	case "Heap INPLACE", "Storage TRUNCATE", "XLOG FPI_FOR_HINT", "Transaction INVALIDATION", "Transaction ASSIGNMENT",
+		"Standby LOCK", "Standby INVALIDATIONS":
 		return true
 	case "LogicalMessage MESSAGE":
 		return emptyMessage.MatchString(r.desc)
@@ -85,10 +86,13 @@ func (t *transactions) commits(r record) bool {
 	case r.manager == "Transaction" && r.kind == "COMMIT_PREPARED":
 		return true
 	case r.manager == "Transaction" && (r.kind == "COMMIT" || r.kind == "ABORT"):
-		mayHaveSubtransactions := len(r.desc) > maxLine/2 || strings.Contains(r.desc, "subxacts:")
-		whole := t.firstWhole != 0 && int32(r.xid-t.firstWhole) >= 0 && !mayHaveSubtransactions
-		wrote := t.wrote[r.xid]
-		delete(t.wrote, r.xid)
+		mayBeCut := len(r.desc) > maxLine/2
+		whole := t.firstWhole != 0 && int32(r.xid-t.firstWhole) >= 0 && !mayBeCut
+		wrote := false
+		for _, xid := range append(r.subtransactions(), r.xid) {
+			wrote = wrote || t.wrote[xid]
+			delete(t.wrote, xid)
+		}
 		return r.kind == "COMMIT" && (wrote || !whole)
 	case r.xid != 0 && !t.wrote[r.xid] && !r.harmless():
 		if t.wrote == nil {
@@ -97,6 +101,18 @@ func (t *transactions) commits(r record) bool {
 		t.wrote[r.xid] = true
 	}
 	return false
+}
+
+// subtransactions returns the IDs that a commit or an abort lists.
+func (r record) subtransactions() (xids []uint32) {
+	_, list, _ := strings.Cut(r.desc, "; subxacts:")
+	list, _, _ = strings.Cut(list, ";")
+	for word := range strings.FieldsSeq(list) {
+		if xid, err := strconv.ParseUint(word, 10, 32); err == nil {
+			xids = append(xids, uint32(xid))
+		}
+	}
+	return xids
 }
 
 // committedAt returns the time in a commit record that pg_waldump has printed in UTC.

@@ -72,7 +72,7 @@ func TestWhichCommitsCount(t *testing.T) {
 		{name: "switch of the segment", after: []string{"SELECT pg_switch_wal()"}},
 		{name: "analyze", after: []string{"ANALYZE"}},
 		{name: "vacuum that truncates", before: []string{"DELETE FROM t WHERE n > 100"}, after: []string{"VACUUM (FREEZE, ANALYZE) t"}},
-		{name: "write probe", after: []string{"SELECT pg_logical_emit_message(true, 'pgproxy', '')"}},
+		{name: "write probe", after: []string{"DO $$BEGIN PERFORM pg_logical_emit_message(true, 'pgproxy', ''); EXCEPTION WHEN others THEN END$$"}},
 		{name: "rollback", after: []string{"BEGIN; INSERT INTO t VALUES (1); ROLLBACK"}},
 		{name: "insert", after: []string{"INSERT INTO t VALUES (1)"}, want: true},
 		{name: "insert and analyze", after: []string{"BEGIN; INSERT INTO t VALUES (1); ANALYZE t; COMMIT"}, want: true},
