@@ -5,7 +5,6 @@ package exhaustion
 import (
 	"errors"
 	"net"
-	"os"
 	"strings"
 	"syscall"
 )
@@ -22,13 +21,4 @@ func Caused(err error) bool {
 		}
 	}
 	return false
-}
-
-// NoPorts reports whether err is a connect that has failed because the local host has no free port. Caused does not
-// include that error, because a shortage of ports can last, and then the host cannot serve its clients.
-//
-// Linux returns the same error for an IPv6 destination if the host has no usable IPv6 address.
-func NoPorts(err error) bool {
-	call, ok := errors.AsType[*os.SyscallError](err)
-	return ok && call.Syscall == "connect" && errors.Is(call.Err, syscall.EADDRNOTAVAIL)
 }

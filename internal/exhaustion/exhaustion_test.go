@@ -2,8 +2,12 @@ package exhaustion
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net"
 	"os"
+	"runtime"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -59,9 +63,23 @@ func TestNoPorts(t *testing.T) {
 	_, noPort := d.Dial("tcp", l.Addr().String())
 	_, refused := net.Dial("tcp", pgtest.FreePort(t).Address())
 	foreignAddress := &net.OpError{Op: "listen", Err: os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)}
-	for err, want := range map[error]bool{noPort: true, exhaustiontest.ErrNoPorts: true, refused: false, foreignAddress: false, nil: false} {
+	for err, want := range map[error]bool{noPort: true, exhaustiontest.ErrNoPorts: true, Explain(noPort): true, refused: false, foreignAddress: false, nil: false} {
 		if got := NoPorts(err); got != want || Caused(err) {
 			t.Errorf("NoPorts(%v) = %v and Caused = %v, want %v and false", err, got, Caused(err), want)
 		}
+		if got := fmt.Sprint(Explain(err)); strings.Contains(got, "ip_local_port_range") != want {
+			t.Errorf("Explain(%v) = %s, want the ports named: %t", err, got, want)
+		}
+	}
+}
+
+// TestMissingIPv6IsNoLackOfPorts dials in a new network namespace, which has no address.
+func TestMissingIPv6IsNoLackOfPorts(t *testing.T) {
+	runtime.LockOSThread() // The thread ends with the test.
+	if err := syscall.Unshare(syscall.CLONE_NEWNET); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := net.Dial("tcp", "[::1]:5432"); !errors.Is(err, syscall.EADDRNOTAVAIL) || NoPorts(err) {
+		t.Errorf("NoPorts(%v) = %t, want false for %v", err, NoPorts(err), syscall.EADDRNOTAVAIL)
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 )
 
@@ -66,12 +67,6 @@ func Open(file string, log *slog.Logger) *Cache {
 	return c
 }
 
-// lookupHost resolves a host name. It uses a new resolver, because a resolver makes a lookup wait for an unanswered
-// one for the same name.
-func lookupHost(ctx context.Context, network, host string) ([]netip.Addr, error) {
-	return new(net.Resolver).LookupNetIP(ctx, network, host)
-}
-
 // Name returns the Name for host:port. It returns nil if the host is empty, an IP address or a socket directory.
 func (c *Cache) Name(address string) *Name {
 	to, err := pgaddr.Parse(address)
@@ -89,11 +84,13 @@ func (c *Cache) Name(address string) *Name {
 }
 
 // Dial opens a TCP connection to host:port with dial.
-func (c *Cache) Dial(ctx context.Context, address string, peer Peer, dial DialFunc) (net.Conn, error) {
+func (c *Cache) Dial(ctx context.Context, address string, peer Peer, dial DialFunc) (conn net.Conn, err error) {
 	if n := c.Name(address); n != nil {
-		return n.Dial(ctx, peer, dial)
+		conn, err = n.Dial(ctx, peer, dial)
+	} else {
+		conn, err = dial(ctx, "tcp", address)
 	}
-	return dial(ctx, "tcp", address)
+	return conn, exhaustion.Explain(err)
 }
 
 // Run keeps the names in the result of addresses and the file up to date, until ctx ends.

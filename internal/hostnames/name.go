@@ -2,7 +2,6 @@ package hostnames
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"net"
 	"net/netip"
@@ -153,7 +152,7 @@ func (n *Name) record(l *lookup, answer []netip.Addr, err error) {
 	}
 	failed, log := n.mu.err != nil, n.cache.log
 	n.mu.asked, n.mu.err, n.mu.fromFile = l.began, err, false
-	if e, ok := errors.AsType[*net.DNSError](err); ok && e.IsNotFound {
+	if notFound(err) {
 		n.mu.deleted = true
 	}
 	switch {
