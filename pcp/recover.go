@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/planned"
 )
 
@@ -141,7 +142,9 @@ func awaitsStream(l *cluster.Local, id uint64) bool {
 // notInService returns the error for a rebuilt server that does not come into service.
 func (s *Server) notInService(l *cluster.Local) error {
 	why := cmp.Or(l.Trouble, "it does not stream from the primary")
-	if err := s.deps.Observations()[l.Backend].Err; err != nil {
+	if err := s.deps.Observations()[l.Backend].Err; exhaustion.NoPorts(err) {
+		return conflict("%s has its new data, but %s has no free port to query it; %s", l.Backend, s.deps.Member, exhaustion.PortsAdvice(s.deps.Member))
+	} else if err != nil {
 		why = "the members cannot query it: " + oneLine(Brief(err.Error()))
 	}
 	return conflict("%s has its new data, but after %v %s; check its server log, listen_addresses and pg_hba.conf. %s",

@@ -17,6 +17,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
@@ -208,7 +209,7 @@ func (s *Server) dialBackend(ctx context.Context, network, address string) (net.
 	d := net.Dialer{KeepAliveConfig: s.cfg.Load().Listen.Keepalive.Net(), Control: pool.KeepPort}
 	conn, err := d.DialContext(ctx, network, address)
 	s.deadPeers.Add(conn)
-	return conn, err
+	return conn, exhaustion.Explain(err)
 }
 
 // ClientCertificates returns the faults of the CAs on which the certificates of clients depend.

@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/internal/readiness"
@@ -120,6 +121,8 @@ func (l loginAttempt) connectAdvice(from, to string) string {
 	switch _, unresolved := errors.AsType[*net.DNSError](l.err); {
 	case unresolved:
 		return "add that name to /etc/hosts on " + from
+	case exhaustion.NoPorts(l.err):
+		return exhaustion.PortsAdvice(from)
 	case !l.reached:
 		return "let new connections from " + from + " pass the firewall, and check listen_addresses on " + to
 	}

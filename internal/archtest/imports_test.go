@@ -74,7 +74,7 @@ var imports = map[string]struct {
 	"internal/hbablock":            {[]string{"internal/atomicfile", "internal/inputlimit"}, "it only needs to read and replace one file"},
 	"internal/hostnames":           {[]string{"internal/atomicfile", "internal/exhaustion", "internal/pgaddr"}, "it only resolves names, and replaces one file"},
 	"internal/pgconf":              {[]string{"internal/inputlimit"}, "it only needs to limit the files that it reads"},
-	"internal/invite":              {[]string{"internal/inputlimit", "internal/pgconf", "internal/shellquote"}, "both ends of the join protocol use it, and it only needs to read files and to quote a command line"},
+	"internal/invite":              {[]string{"internal/exhaustion", "internal/inputlimit", "internal/pgconf", "internal/shellquote"}, "both ends of the join protocol use it, and it only needs to read files, to explain a failed dial and to quote a command line"},
 	"internal/identity":            {nil, "certificates are derived from the secret alone"},
 	"internal/testing/await":       {[]string{"internal/testing/late"}, "it only repeats a check, and reports a missed time limit"},
 	"internal/testing/late":        {nil, "it only marks errors as missed time limits"},

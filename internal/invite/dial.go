@@ -4,6 +4,8 @@ import (
 	"context"
 	"net"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 )
 
 const (
@@ -16,7 +18,7 @@ func Dial(ctx context.Context, addresses []string) map[string]string {
 	results := map[string]string{}
 	for _, address := range addresses[:min(len(addresses), maxDialed)] {
 		if conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address); err != nil {
-			results[address] = err.Error()
+			results[address] = exhaustion.Explain(err).Error()
 		} else {
 			results[address] = ""
 			conn.Close()

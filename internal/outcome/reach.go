@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 )
 
 // reachEvery is the interval between attempts to connect to the other members' virtual IPs, and the timeout
@@ -72,6 +73,8 @@ func (r *Reach) check(ctx context.Context) {
 				if !slices.Contains(r.mu.onceReached, a.Address) {
 					r.mu.onceReached = append(r.mu.onceReached, a.Address)
 				}
+			} else if exhaustion.NoPorts(err) { // The attempt has not left this host, so it says nothing about the holder.
+				last.failing = time.Time{}
 			} else if last.failing.IsZero() {
 				last.failing = began
 			}

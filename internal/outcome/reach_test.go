@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 )
 
 func TestReachCountsFailureOnlyAfterSuccessWithSameHolder(t *testing.T) {
@@ -40,5 +41,11 @@ func TestReachCountsFailureOnlyAfterSuccessWithSameHolder(t *testing.T) {
 		if want := [...]bool{step.unreached, !step.connects && !step.unreached, i > 0}; got != want {
 			t.Errorf("step %d: Unreached, NeverReached and OnceReached are %v, want %v", i, got, want)
 		}
+	}
+	err = exhaustiontest.ErrNoPorts
+	r.check(t.Context())
+	var report cluster.Report
+	if r.Report(&report); len(report.Unreached) > 0 {
+		t.Errorf("without a free port, Unreached is %v, want none", report.Unreached)
 	}
 }

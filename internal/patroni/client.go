@@ -19,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/hostnames"
 )
 
@@ -148,6 +149,8 @@ func explain(base string, err error) error {
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return fmt.Errorf("%s is unreachable: %w", base, syscall.ECONNREFUSED)
+	case exhaustion.NoPorts(err):
+		return fmt.Errorf("%s is unreachable: %s", base, exhaustion.PortsText)
 	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("%s is unreachable: %w", base, errNoResponse)
 	case verification != nil:

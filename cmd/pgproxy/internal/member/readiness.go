@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/hostnames"
 )
 
@@ -76,34 +77,38 @@ func digestPasswords(c *configs.Config) map[string][sha256.Size]byte {
 // election needs new connections. The problems member_lost and link_down cover the links that are down.
 func blockedMembers(ctx context.Context, self string, links func() []cluster.MemberLink, dial func(context.Context, string) (net.Conn, error)) (all []cluster.Defect) {
 	tried := slices.DeleteFunc(links(), func(l cluster.MemberLink) bool { return l.State != cluster.LinkUp })
-	failed := make([]bool, len(tried))
+	errs := make([]error, len(tried))
 	dialing, cancel := context.WithTimeout(ctx, memberDialTimeout)
 	defer cancel()
 	var dials sync.WaitGroup
 	for i, l := range tried {
 		dials.Go(func() {
 			conn, err := dial(dialing, l.Address)
-			if failed[i] = err != nil; err == nil {
+			if errs[i] = err; err == nil {
 				conn.Close()
 			}
 		})
 	}
 	dials.Wait()
-	blocked, after := map[string]string{}, links()
+	blocked, after := map[string]int{}, links() // blocked has an index of tried for each member.
 	for i, l := range tried {
-		if failed[i] && slices.Contains(after, l) && ctx.Err() == nil { // The member has not stopped meanwhile.
-			blocked[l.To] = l.Address
+		if errs[i] != nil && slices.Contains(after, l) && ctx.Err() == nil { // The member has not stopped meanwhile.
+			blocked[l.To] = i
 		}
 	}
 	for i, l := range tried {
-		if !failed[i] {
+		if errs[i] == nil {
 			delete(blocked, l.To)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(blocked)) {
+		i, advice := blocked[name], fmt.Sprintf("let new connections from %s to %s pass the firewall", self, name)
+		if exhaustion.NoPorts(errs[i]) {
+			advice = exhaustion.PortsAdvice(self)
+		}
 		all = append(all, cluster.Defect{
-			Blocks: cluster.CanStart, Member: name, Advice: fmt.Sprintf("let new connections from %s to %s pass the firewall", self, name),
-			Text: fmt.Sprintf("pgproxy cannot open a new connection to the member %s (%s), which its restart or an election would need", name, blocked[name]),
+			Blocks: cluster.CanStart, Member: name, Advice: advice,
+			Text: fmt.Sprintf("pgproxy cannot open a new connection to the member %s (%s), which its restart or an election would need", name, tried[i].Address),
 		})
 	}
 	return all

@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 )
 
 func TestFileDefects(t *testing.T) {
@@ -58,5 +60,9 @@ func TestBlockedMembers(t *testing.T) {
 	})
 	if len(got) != 1 || !strings.Contains(got[0].Text, "the member h3") {
 		t.Errorf("the defects are %v, want one about h3", got)
+	}
+	got = blockedMembers(t.Context(), "h1", links, func(context.Context, string) (net.Conn, error) { return nil, exhaustiontest.ErrNoPorts })
+	if want := exhaustion.PortsAdvice("h1"); len(got) != 2 || got[0].Advice != want {
+		t.Errorf("without a free port, the defects are %v, want two with the advice %q", got, want)
 	}
 }

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/invite"
 )
 
@@ -44,6 +46,8 @@ func checkPorts(servers, clients []string, ask func([]string) (*invite.Preview, 
 		case !tried:
 			return []string{"This host's firewall was not checked, because " + p.Member + " runs a release before 1.3.0."}, nil
 		case failure == "":
+		case strings.Contains(failure, exhaustion.PortsText): // The member sends its error only as text.
+			return nil, fmt.Errorf("%s cannot open a connection, because it has no free port; %s", p.Member, exhaustion.PortsAdvice(p.Member))
 		case i < len(servers):
 			return nil, fmt.Errorf("%s cannot connect to PostgreSQL's port on this host (%s); open %s in the firewall for the other hosts", p.Member, failure, address)
 		default:

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 	"github.com/pgproxy/pgproxy/internal/invite"
 )
 
@@ -18,11 +20,13 @@ func TestCheckPorts(t *testing.T) {
 	defer l.Close()
 	server := l.Addr().String()
 	client := strings.Replace(server, "127.0.0.1", "127.0.9.9", 1)
+	noPorts := exhaustion.Explain(exhaustiontest.ErrNoPorts).Error()
 	for want, change := range map[string]func(map[string]string){
 		"[] <nil>": func(map[string]string) {},
-		"[] h1 cannot connect to PostgreSQL's port":                func(m map[string]string) { m[server] = "timeout" },
-		"[WARNING: h1 cannot connect to the client port " + client: func(m map[string]string) { m[client] = "timeout" },
-		"[This host's firewall was not checked":                    func(m map[string]string) { clear(m) },
+		"[] h1 cannot connect to PostgreSQL's port":                   func(m map[string]string) { m[server] = "timeout" },
+		"[WARNING: h1 cannot connect to the client port " + client:    func(m map[string]string) { m[client] = "timeout" },
+		"[] h1 cannot open a connection, because it has no free port": func(m map[string]string) { m[server] = noPorts },
+		"[This host's firewall was not checked":                       func(m map[string]string) { clear(m) },
 	} {
 		got := fmt.Sprint(checkPorts([]string{server}, []string{client}, func(all []string) (*invite.Preview, error) {
 			p := &invite.Preview{Member: "h1", Dialed: invite.Dial(t.Context(), all)}
