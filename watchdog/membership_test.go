@@ -382,6 +382,7 @@ func TestDamagedDataDirIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		refused("h2", "belongs to member h1")
+		refused("h2", `set "name: h1" in pgproxy.yaml`)
 	})
 }
 

@@ -243,7 +243,9 @@ func (w *Watchdog) loadOrCreateID(n *node, snapshots raft.SnapshotStore) error {
 	}
 	n.id = string(id)
 	if name := nameOf(n.id); name != w.deps.Name && !w.cfg.standalone() {
-		return fmt.Errorf("data_dir %s belongs to member %s, but this member is %s", w.deps.DataDir, name, w.deps.Name)
+		return fmt.Errorf("data_dir %s belongs to member %s, but this member is %s; a member keeps its name even if its host is renamed, "+
+			"so set \"name: %[2]s\" in pgproxy.yaml and keep %[2]s in watchdog.members and as the agent in backends. "+
+			"If the directory is a copy from another host, move it aside instead", w.deps.DataDir, name, w.deps.Name)
 	}
 	return nil
 }
