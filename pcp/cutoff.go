@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -39,6 +40,9 @@ type CutOff struct {
 	AwaitedSite string `json:"awaited_site,omitempty"`
 	// TakeoverOn is the member on whose host a takeover would lose the least. It is empty if none is known.
 	TakeoverOn string `json:"takeover_on,omitempty"`
+	// Responding lists the other voters that answer this member's link checks, if they and this member form a majority.
+	// No takeover is advised then, except during the wait for AwaitedSite, which nothing else ends within a day.
+	Responding []string `json:"responding,omitempty"`
 }
 
 // takeoverAdvice returns the command that continues the cluster, and where to run it.
@@ -61,7 +65,7 @@ func (c *CutOff) Error() string {
 func (c *CutOff) Describe() (condition, explanation string) {
 	since := c.Since.UTC().Format(time.DateTime)
 	noMajority := fmt.Sprintf("%s HAS NO MAJORITY since %s UTC", c.Member, since)
-	takeoverHint := "If the lost hosts are off, " + c.takeoverAdvice()
+	advice := "If the lost hosts are off, " + c.takeoverAdvice()
 	switch {
 	case c.Fault != "":
 		return fmt.Sprintf("%s CANNOT SERVE since %s UTC", c.Member, since), c.Fault + "."
@@ -69,7 +73,10 @@ func (c *CutOff) Describe() (condition, explanation string) {
 		return noMajority, fmt.Sprintf("this host has booted or pgproxy has restarted, so it waits up to 24 hours for the site %s, which may have taken over. Repair the link. "+
 			"If %[1]s is off and has not taken over, %s First stop pgproxy on the other hosts of this site, including a witness.", c.AwaitedSite, c.takeoverAdvice())
 	case len(c.Awaited) > 0:
-		return noMajority, fmt.Sprintf("it waits up to failover.start_wait for %s, which may have taken over. %s", strings.Join(c.Awaited, " and "), takeoverHint)
+		if len(c.Responding) > 0 {
+			advice = "A majority of the members is running, and continues after that wait."
+		}
+		return noMajority, fmt.Sprintf("it waits up to failover.start_wait for %s, which may have taken over. %s", strings.Join(c.Awaited, " and "), advice)
 	case c.New && len(c.Others) == 0:
 		return c.Member + " has not joined a cluster yet", "it is waiting for the other members to add it. If all hosts were reset, run pgproxy watchdog create."
 	case c.New:
@@ -79,8 +86,13 @@ func (c *CutOff) Describe() (condition, explanation string) {
 	default:
 		explanation = "there was no primary at that time, but a server may have been promoted since."
 	}
-	if len(c.Others) > 0 {
-		explanation += " Repeat your command on " + strings.Join(c.Others, " or ") + ". " + takeoverHint
+	switch {
+	case len(c.Responding) > 0:
+		explanation += fmt.Sprintf(" Small messages get a response from %s, so a majority of the members is running. Run pgproxy status there. "+
+			"Unless it shows another cause, the network between the members may drop large packets or new connections; check the MTU and the firewalls.",
+			strings.Join(c.Responding, " and "))
+	case len(c.Others) > 0:
+		explanation += " Repeat your command on " + strings.Join(c.Others, " or ") + ". " + advice
 	}
 	return noMajority, explanation
 }
@@ -100,6 +112,9 @@ func (d *Deps) cutOff() *CutOff {
 	c := &CutOff{Member: d.Member, Since: since, Primary: d.Cluster.State().Primary, New: d.Cluster.State().Epoch == 0, Fault: d.fault()}
 	status := d.Watchdog()
 	c.Awaited, c.AwaitedSite, c.TakeoverOn = status.Awaited, status.AwaitedSite, status.TakeoverOn
+	if c.Responding = status.respondingMajority(d.Member); c.Responding != nil && c.AwaitedSite == "" {
+		c.TakeoverOn = ""
+	}
 	for _, m := range status.Members {
 		c.New = c.New && m.State != stateUnknown // a member of the Raft configuration proves that a cluster exists
 		if m.Name != d.Member && m.State != stateNotMember {
@@ -107,6 +122,30 @@ func (d *Deps) cutOff() *CutOff {
 		}
 	}
 	return c
+}
+
+// respondingMajority returns the voters to which a link of the member self is up, if they and self form a majority of the
+// voters. Otherwise it returns nil. A member whose data_dir takes no writes cannot vote.
+func (s *WatchdogStatus) respondingMajority(self string) (others []string) {
+	voters, running := 0, 0
+	for _, m := range s.Members {
+		if m.NoVote || m.State == stateNotMember {
+			continue
+		}
+		voters++
+		linked := slices.ContainsFunc(s.Links, func(l cluster.MemberLink) bool { return l.To == m.Name && l.State == cluster.LinkUp })
+		switch {
+		case m.Name == s.Broken:
+		case m.Name == self:
+			running++
+		case linked:
+			running, others = running+1, append(others, m.Name)
+		}
+	}
+	if running <= voters/2 {
+		return nil
+	}
+	return others
 }
 
 // setHeader stores c in the header of a response.

@@ -69,3 +69,40 @@ func TestCutOffNamesAwaitedSite(t *testing.T) {
 		}
 	}
 }
+
+// TestNoTakeoverWhileMajorityResponds checks the advice of the member h1 of four voters, which has no lease.
+func TestNoTakeoverWhileMajorityResponds(t *testing.T) {
+	const takeover = "run pgproxy takeover on h2."
+	for _, tt := range []struct {
+		name, up string
+		awaited  []string
+		want     string
+	}{
+		{name: "a majority", up: "h2 h4", want: "a response from h2 and h4, so a majority"},
+		{name: "a majority that starts", up: "h2 h4", awaited: []string{"h3"}, want: "continues after that wait"},
+		{name: "half", up: "h2", want: takeover},
+		{name: "half that starts", up: "h2", awaited: []string{"h3"}, want: takeover},
+		{name: "two links to one member", up: "h2 h2", want: takeover},
+		{name: "members without a vote", up: "h2 joining listed", want: takeover},
+	} {
+		status := WatchdogStatus{TakeoverOn: "h2", Awaited: tt.awaited, Members: []MemberStatus{
+			{Name: "joining", State: stateUnknown, NoVote: true}, {Name: "listed", State: stateNotMember},
+		}}
+		for _, name := range []string{"h1", "h2", "h3", "h4"} {
+			status.Members = append(status.Members, MemberStatus{Name: name, State: stateUnknown})
+			status.Links = append(status.Links, cluster.MemberLink{To: name, State: cluster.LinkDown})
+		}
+		for name := range strings.FieldsSeq(tt.up) {
+			status.Links = append(status.Links, cluster.MemberLink{To: name, State: cluster.LinkUp})
+		}
+		d := Deps{
+			Member: "h1", Cluster: clustertest.NewLog(cluster.State{Epoch: 1}), LeaseEnd: func() time.Time { return time.Time{} },
+			Watchdog: func() WatchdogStatus { return status },
+		}
+		cut := d.cutOff()
+		advisesTakeover := strings.Contains(cut.Error(), "takeover") || cut.TakeoverOn != ""
+		if !strings.Contains(cut.Error(), tt.want) || advisesTakeover != (tt.want == takeover) {
+			t.Errorf("%s: got %q with TakeoverOn %q, want only the advice %q", tt.name, cut, cut.TakeoverOn, tt.want)
+		}
+	}
+}

@@ -116,7 +116,9 @@ function verdict() {
     return {tone: 'bad', sign: 'cut', since: seconds(cut.since), head: `${member} is cut off: it has no majority.`, go: others,
       text: cut.primary ? `The last known primary is ${cut.primary}, but another server may have been promoted.` :
         'There was no primary at that time, but a server may have been promoted since.',
-      act: `Open the page of ${list(cut.others, 'or')}. If the lost hosts are off, ${takeover}`};
+      act: !cut.responding ? `Open the page of ${list(cut.others, 'or')}. If the lost hosts are off, ${takeover}` :
+        cut.awaited ? `A majority of the members is running. Start ${list(cut.awaited)}, or wait for failover.start_wait.` :
+        `Small messages get a response from ${list(cut.responding)}. Check whether the network between the members drops large packets or new connections.`};
   }
   if (state.notes.some(p => p.kind === 'standby_cluster')) {
     const tone = state.problems.length ? 'warn' : 'ok';
