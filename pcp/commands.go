@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
@@ -462,20 +463,42 @@ func (s *Server) checkMove(ctx context.Context, o addressRequest) (string, error
 	case report.Witness:
 		return "", conflict("%s is a witness and cannot hold a virtual IP", o.Member)
 	}
+	lacksInterface := slices.IndexFunc(report.AddressFaults, func(f cluster.AddressFault) bool { return f.Kind == diagnosis.NoInterface })
 	for _, l := range report.Links {
 		switch {
 		case l.Address != address:
 		case l.Replication:
 			return "", conflict("%s is the virtual IP for replication and always stays on the primary's host", address)
+		case !l.Carrier && l.Hardware == "" && lacksInterface >= 0:
+			return "", conflict("%s: %s", o.Member, diagnosis.AddressFault(diagnosis.NoInterface, report.AddressFaults[lacksInterface].Detail))
 		case !l.Carrier:
 			return "", conflict("%s has no carrier on the interface of %s", o.Member, address)
 		case !l.Gateway:
 			return "", conflict("%s cannot reach any address in vip.check", o.Member)
+		case l.Failed:
+			return "", conflict("%s has failed to add %s to its interface within the last minute, so the leader would move it away again; "+
+				"repeat the command in a minute", o.Member, address)
 		default:
-			return address, nil
+			return address, s.checkKeeps(reports, o.Member, address)
 		}
 	}
 	return "", conflict("the configuration of %s does not contain the virtual IP %s", o.Member, address)
+}
+
+// checkKeeps returns an error if the leader would take a virtual IP away from the member again, because that member
+// serves no clients. The move would only disconnect the clients of the current holder.
+func (s *Server) checkKeeps(reports cluster.Reports, member, address string) error {
+	state := s.deps.Cluster.State()
+	if a := state.Address(address); a != nil && a.Holder == member {
+		return nil
+	}
+	if reports[member].Leaving {
+		return conflict("%s is stopping", member)
+	}
+	if why := reports.CannotServe(member, time.Now(), state.Timers().GiveUp()); why != "" {
+		return conflict("%s cannot serve clients: %s", member, why)
+	}
+	return nil
 }
 
 // reports fetches the members' reports from the leader and drops those older than timing.IgnoredReport.

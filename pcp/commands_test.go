@@ -300,6 +300,15 @@ func TestRefused(t *testing.T) {
 		{"move to a witness", nil, move("10.77.0.100", "w"), "w is a witness and cannot hold a virtual IP"},
 		{"move to one that is away", func(f *fixture) { delete(f.mu.reports, "h2") }, move("10.77.0.100", "h2"), "h2 is not connected to the leader"},
 		{"move without carrier", link(func(r *cluster.Reported) { r.Links[0].Carrier = false }), move("10.77.0.100", "h2"), "h2 has no carrier on the interface of 10.77.0.100/24"},
+		{"move without the interface", link(func(r *cluster.Reported) {
+			r.Links[0].Carrier, r.AddressFaults = false, []cluster.AddressFault{{Kind: "no_interface", Detail: "there is no interface eth0"}}
+		}), move("10.77.0.100", "h2"), "h2: there is no interface eth0; correct vip[].interface in pgproxy.yaml on that host, and run pgproxy reload"},
+		{
+			"move to a holder that has failed", link(func(r *cluster.Reported) { r.Links[0].Failed = true }), move("10.77.0.100", "h2"),
+			"h2 has failed to add 10.77.0.100/24 to its interface within the last minute, so the leader would move it away again; repeat the command in a minute",
+		},
+		{"move to one that stops", link(func(r *cluster.Reported) { r.Leaving = true }), move("10.77.0.100", "h2"), "h2 is stopping"},
+		{"move to one that cannot serve", link(func(r *cluster.Reported) { r.Fault = "data_dir is full" }), move("10.77.0.100", "h2"), "h2 cannot serve clients: data_dir is full"},
 		{"move without gateway", link(func(r *cluster.Reported) { r.Links[0].Gateway = false }), move("10.77.0.100", "h2"), "h2 cannot reach any address in vip.check"},
 		{"move to one without it", link(func(r *cluster.Reported) { r.Links = nil }), move("10.77.0.100", "h2"), "the configuration of h2 does not contain the virtual IP 10.77.0.100/24"},
 

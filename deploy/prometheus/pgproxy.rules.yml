@@ -569,7 +569,7 @@ groups:
           summary: "{{ $labels.backend }} responds slowly"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#slow
       - alert: PgproxyNeedsAttention
-        expr: max by (job, cluster, kind, backend, member) (pgproxy_problem{kind=~"no_primary|restore|operation_late|crash_recovery|work_stalled|replay_slow|vacuum_held|site_spelling|member_lost|often_silent|agent|node_down|node_quarantined|configuration"}) == 1
+        expr: max by (job, cluster, kind, backend, member) (pgproxy_problem{kind=~"no_primary|restore|operation_late|crash_recovery|work_stalled|replay_slow|vacuum_held|site_spelling|member_lost|often_silent|agent|node_down|node_quarantined|no_interface|configuration"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -255,6 +255,12 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "A network interface of $member has no carrier"},
 	},
 	{
+		Name: NoInterface, Public: unchanged,
+		Text:    "%s; correct vip[].interface in pgproxy.yaml on that host, and run pgproxy reload",
+		Meaning: "The interface of a virtual IP does not exist. It may have been renamed.",
+		Remedy:  "Correct `vip[].interface` on that host, and reload.",
+	},
+	{
 		Name: "gateway_unreachable", Public: unchanged,
 		Text:    "there is no response from the gateway %s; check that network",
 		Meaning: "No host in `vip.check` responds to a member.",

@@ -125,5 +125,8 @@ func network(s *Snapshot) (all []Finding) {
 	return all
 }
 
+// NoInterface is the kind of the cluster.AddressFault, and of the finding, for a virtual IP whose interface does not exist.
+const NoInterface = "no_interface"
+
 // AddressFault returns the text of the finding for a cluster.AddressFault.
 func AddressFault(kind, detail string) string { return found(Finding{Kind: kind}, detail).Text }

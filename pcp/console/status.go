@@ -228,7 +228,7 @@ func NewStatus(status pcp.Status) Status {
 func (s clusterStatus) hasLineFor(p pcp.Problem, all []pcp.Problem) bool {
 	switch {
 	case s.CutOff != nil: // only the member's own interfaces, lookups and fence agent are known, and they may be the cause
-		return p.Kind == "no_carrier" || p.Kind == "gateway_unreachable" || p.Kind == "name_unresolved" || p.Kind == "two_hosts_unready"
+		return slices.Contains([]string{"no_carrier", "no_interface", "gateway_unreachable", "name_unresolved", "two_hosts_unready"}, p.Kind)
 	case p.Kind == "recovery_waits": // the table shows the task while the agent is retrying the rebuild, but not that a restore stalls
 		return s.Tasks[p.Node] == "" || s.Tasks[p.Node] == "restore"
 	case slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Name == p.Node && n.Status == "quarantine" }):

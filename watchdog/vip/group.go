@@ -207,5 +207,13 @@ func (g *Group) Links() (cfgs []Config, links []cluster.Link) {
 	return cfgs, links
 }
 
+// LacksInterface reports whether a virtual IP has the named interface in its entry, and this host has no such interface.
+func (g *Group) LacksInterface(name string) bool {
+	return slices.ContainsFunc(g.holders(), func(h *Holder) bool {
+		p, _ := h.ifaces.get(name)
+		return h.cfgs[0].Interface == name && p.index == 0
+	})
+}
+
 // LinkChanged returns a channel that is closed when the result of Links changes.
 func (g *Group) LinkChanged() <-chan struct{} { return g.linksChanged.Next() }

@@ -148,7 +148,7 @@ func (h *Holder) readIfaces(k kernel, missing map[string]*failureLog) error {
 			return err
 		}
 		if err != nil {
-			t.failed("use interface", err)
+			t.failed("use interface", fmt.Errorf("%w; check vip[].interface", err))
 		} else {
 			t.recovered()
 		}
@@ -156,7 +156,7 @@ func (h *Holder) readIfaces(k kernel, missing map[string]*failureLog) error {
 		if !changed {
 			continue
 		}
-		if was.index != 0 && was.carrier != seen.carrier {
+		if was.index != 0 && seen.index != 0 && was.carrier != seen.carrier {
 			h.log.Warn("virtual IP: carrier of the interface changed", "interface", name, "carrier", seen.carrier)
 		}
 		h.recordInterface(name, seen)

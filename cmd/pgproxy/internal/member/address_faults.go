@@ -48,12 +48,14 @@ func (m *member) watchObstacles(ctx context.Context) error {
 	return nil
 }
 
-// addressFaults returns the findings of watchNames, and for the cluster main those of watchObstacles.
+// addressFaults returns the findings of watchNames, and for the cluster main those of watchObstacles and the
+// missing interfaces.
 func (s *stack) addressFaults() (all []cluster.AddressFault) {
 	for host, since := range s.names.Unresolved(s.neededAddresses()) {
 		all = append(all, cluster.AddressFault{Kind: cluster.NameUnresolved, Detail: host, For: time.Since(since)})
 	}
 	if s == s.member.main {
+		all = append(all, s.member.interfaces.currentlyMissing()...)
 		for o, since := range s.member.obstacles.confirmed() {
 			all = append(all, cluster.AddressFault{Kind: o.Kind, Detail: o.Detail, For: time.Since(since)})
 		}

@@ -106,6 +106,9 @@ var provoke = map[string]func(*situation){
 	},
 	"node_quarantined": func(s *situation) { s.probe = cluster.Observation{At: time.Now(), Err: errors.New(mark)} },
 	"no_carrier":       func(s *situation) { s.h2.Interfaces = []cluster.InterfaceFault{{Interface: "eth0", For: time.Hour}} },
+	"no_interface": func(s *situation) {
+		s.h2.AddressFaults = []cluster.AddressFault{{Kind: diagnosis.NoInterface, Detail: "there is no interface eth0", For: time.Hour}}
+	},
 	"gateway_unreachable": func(s *situation) {
 		s.h2.Interfaces = []cluster.InterfaceFault{{Interface: "eth0", Gateways: "10.0.0.1", For: time.Hour}}
 	},

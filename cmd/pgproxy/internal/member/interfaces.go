@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
@@ -21,10 +22,11 @@ const (
 	resolveInterval = time.Minute
 )
 
-// interfaceWatch finds the network interfaces of this host that pgproxy depends on, and that have no carrier
-// or do not reach their gateway.
+// interfaceWatch finds the network interfaces of this host that pgproxy depends on, and that are missing, have no
+// carrier or do not reach their gateway.
 type interfaceWatch struct {
-	faults atomic.Pointer[[]cluster.InterfaceFault]
+	faults  atomic.Pointer[[]cluster.InterfaceFault]
+	missing atomic.Pointer[[]cluster.AddressFault]
 
 	// Only the goroutine that calls run uses the remaining fields.
 	since      map[cluster.InterfaceFault]time.Time // the For field of each key is zero
@@ -36,6 +38,14 @@ type interfaceWatch struct {
 func (w *interfaceWatch) current() []cluster.InterfaceFault {
 	if faults := w.faults.Load(); faults != nil {
 		return *faults
+	}
+	return nil
+}
+
+// currentlyMissing returns a fault for each interface of a virtual IP that did not exist at the last inspection.
+func (w *interfaceWatch) currentlyMissing() []cluster.AddressFault {
+	if missing := w.missing.Load(); missing != nil {
+		return *missing
 	}
 	return nil
 }
@@ -54,13 +64,15 @@ func (m *member) watchInterfaces(ctx context.Context) error {
 		for _, name := range withoutCarrier(m.interfaces.resolve(ctx, ownAddresses(m.running().Config))) {
 			found = append(found, cluster.InterfaceFault{Interface: name})
 		}
-		m.interfaces.record(found, time.Now())
+		m.interfaces.record(found, m.addresses.LacksInterface, time.Now())
 	}
 }
 
-// record publishes the faults, without duplicates, and with the time for which each has lasted.
-func (w *interfaceWatch) record(found []cluster.InterfaceFault, now time.Time) {
+// record publishes the faults, without duplicates, and with the time for which each has lasted. lacks reports
+// whether an interface does not exist.
+func (w *interfaceWatch) record(found []cluster.InterfaceFault, lacks func(name string) bool, now time.Time) {
 	var faults []cluster.InterfaceFault
+	var missing []cluster.AddressFault
 	since := map[cluster.InterfaceFault]time.Time{}
 	for _, f := range found {
 		if _, again := since[f]; again {
@@ -72,10 +84,16 @@ func (w *interfaceWatch) record(found []cluster.InterfaceFault, now time.Time) {
 		}
 		since[f] = began
 		f.For = now.Sub(began)
-		faults = append(faults, f)
+		if lacks(f.Interface) {
+			// A member of release 1.4.0 does not know the kind, and shows only the detail.
+			missing = append(missing, cluster.AddressFault{Kind: diagnosis.NoInterface, Detail: "there is no interface " + f.Interface, For: f.For})
+		} else {
+			faults = append(faults, f)
+		}
 	}
 	w.since = since
 	w.faults.Store(&faults)
+	w.missing.Store(&missing)
 }
 
 // virtualIPFaults returns the faults of the interfaces of the virtual IPs. links has an entry for each of cfgs.
