@@ -86,7 +86,7 @@ var imports = map[string]struct {
 	"internal/testing/netlab":      {nil, "simulated hosts must not depend on the software that runs on them"},
 	"internal/testing/pgserver":    {nil, "test servers must not depend on their users"},
 	"internal/testing/pgtest":      {[]string{"internal/testing/await", "internal/testing/pgserver", "internal/pgwire", "internal/testing/pgtest/..."}, "test servers must not depend on the code under test"},
-	"internal/testing/rig":         {[]string{"internal/testing/build", "internal/testing/loops", "internal/testing/suitelock", "internal/testing/await", "internal/testing/netlab", "internal/testing/pgserver", "internal/testing/slowdisk"}, "it runs the pgproxy binary, as users do"},
+	"internal/testing/rig":         {[]string{"internal/testing/build", "internal/testing/clusterstatus", "internal/testing/loops", "internal/testing/suitelock", "internal/testing/await", "internal/testing/netlab", "internal/testing/pgserver", "internal/testing/slowdisk"}, "it runs the pgproxy binary, as users do"},
 	"watchdog":                     {[]string{"internal/cluster", "internal/identity", "internal/takeover", "watchdog/lease"}, "sibling components are connected only in cmd/pgproxy"},
 	"watchdog/lease":               {[]string{"internal/cluster"}, "leases are computed only from times that the caller passes in"},
 	"watchdog/vip":                 {[]string{"internal/cluster"}, "it only configures the virtual IPs that its caller requests"},
@@ -121,6 +121,8 @@ var imports = map[string]struct {
 	"cmd/pgproxy-demo":       {[]string{"internal/testing/...", "pcp"}, "it runs the pgproxy binary and queries it as an operator would"},
 	"bench":                  {[]string{"internal/testing/await", "internal/testing/pgtest", "internal/testing/suitelock", "proxy/auth", "test/document"}, "the benchmark runs pgproxy as a binary, as users do; only its own clients use proxy/auth, to log in"},
 	"test":                   {[]string{"..."}, "end-to-end tests may import any package"},
+
+	"internal/testing/clusterstatus": {nil, "it reads only the output of the command, as users do"},
 }
 
 // agent is the prefix of the packages below failover/agent.

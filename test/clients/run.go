@@ -436,17 +436,7 @@ func (t *pgproxyTarget) settled(ctx context.Context, primary *rig.Host) error {
 	if err := streaming(ctx, t.in.Cluster, primary); err != nil {
 		return err
 	}
-	nodes, err := t.in.Nodes(ctx)
-	if err != nil {
-		return err
-	}
-	for _, n := range nodes {
-		isPrimary := strings.HasPrefix(n.Address, primary.IP+":")
-		if n.Status != "up" || isPrimary != (n.Role == "primary") || !isPrimary && n.Replication != "streaming" {
-			return fmt.Errorf("the holder shows %s as %s, %s, %q", n.Address, n.Status, n.Role, n.Replication)
-		}
-	}
-	return nil
+	return t.in.ShowsPrimary(ctx, primary)
 }
 
 func (t *pgproxyTarget) report(ctx context.Context) string { return t.in.Report(ctx, reportLines) }

@@ -134,7 +134,7 @@ func TestSharedReachesEveryHost(tt *testing.T) {
 		}
 	}
 	t.must(h3.SwitchOff())
-	t.await(h1, "status", "member h3 is lost")
+	t.awaitFinding(h1, "member_lost", "h3")
 	t.run(h1, "config set postgresql.work_mem=9MB postgresql.shared_preload_libraries="+libraries+" routes=@"+
 		t.file("- {database: alias, dbname: "+pgserver.AppDatabase+"}\n"), true, "waits for pgproxy restart --pending on h1, h2", "not yet applied on h3")
 	t.must(h3.SwitchOn())
@@ -197,17 +197,15 @@ func TestSharedFatalValues(tt *testing.T) {
 		}
 		t.awaitClient(h1, pgserver.AppDatabase, "'writes'", "writes")
 		t.must(t.in.AwaitReady(t.Context()))
-		t.await(h1, "status", "h3: its agent has undone a setting, because the server does not start with the shared value of "+name)
+		t.awaitFinding(h1, "setting_rejected", "h3")
+		t.await(h1, "status", name)
 		t.run(h1, "config show", true, "rejected and undone on h1, h2, h3")
 		t.run(h1, "config apply "+t.file("postgresql: {max_connections: 80}"), true)
 		// After the restart, status also has a problem until a standby is synchronous again.
-		await.True(t, "status shows no problem", func() bool {
-			_, err := h1.PCP(t.Context(), "status")
-			return err == nil
-		})
+		t.awaitHealthy(h1)
 	}
 	t.run(h1, "config set postgresql.huge_pages=on postgresql.shared_buffers=64GB", true)
-	t.run(h1, "restart --pending", false, "pgproxy-pcp: cannot restart h1: shared_buffers would be", "--accept-defects proceeds anyway; nothing was changed")
+	t.run(h1, "restart --pending", false, "h1", "shared_buffers", "--accept-defects", "nothing was changed")
 	t.run(h1, "restart --pending --accept-defects", false, "step 2 of 3 failed", "does not start with the shared value of huge_pages")
 }
 
@@ -228,7 +226,7 @@ func TestSharedRulesFailClosed(tt *testing.T) {
 	t.run(h1, "config show", true, "overrides "+rules+" on h2")
 
 	t.must(h3.StopMember(t.Context()))
-	t.await(h1, "status", "member h3 is lost")
+	t.awaitFinding(h1, "member_lost", "h3")
 	t.appendTo(h3.Config, "pool: {min: 5}\n")
 	t.run(h1, "config set pool.size=4", true)
 	t.must(h3.StartMember())

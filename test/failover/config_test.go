@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -36,6 +37,17 @@ func (t configTest) await(h *rig.Host, command, text string) {
 		out, _ := h.PCP(t.Context(), strings.Fields(command)...)
 		return strings.Contains(out, text)
 	}, sparingly)
+}
+
+func (t configTest) awaitHealthy(h *rig.Host) {
+	t.Helper()
+	await.Until(t, h.Name+" sees a healthy cluster", h.Healthy)
+}
+
+// awaitFinding waits until h reports a problem or a note of the given kind about a host.
+func (t configTest) awaitFinding(h *rig.Host, kind, about string) {
+	t.Helper()
+	await.Until(t, h.Name+" reports "+kind, func(ctx context.Context) error { return h.Shows(ctx, kind, about) })
 }
 
 func (t configTest) must(err error) {

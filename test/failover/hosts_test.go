@@ -226,10 +226,7 @@ func TestInvalidRuleIsReported(t *testing.T) {
 	}
 	rewrite(func(old string) string { return strings.Replace(old, invalid, "", 1) })
 	await.Until(p.t, "a client of h2 writes", writeThroughH2)
-	await.Until(p.t, "no problem", func(ctx context.Context) error {
-		_, err := p.h2.PCP(ctx, "status")
-		return err
-	})
+	await.Until(p.t, "h2 sees a healthy cluster", p.h2.Healthy)
 	if out, err := p.h2.PCP(t.Context(), "restart", "--dry-run"); err != nil {
 		t.Errorf("restart --dry-run: %v, want success despite the warning\n%s", err, out)
 	}

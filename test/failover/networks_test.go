@@ -155,20 +155,18 @@ func pullCables(t *testing.T, in *installation.Installation, after repair) {
 	}
 }
 
-var syncStandbyRow = regexp.MustCompile(`(?m)^(h\d) .* standby .* streaming +sync`)
-
 // awaitProtected waits until status finds no problem and the standby is synchronous, over the replication
 // network.
 func awaitProtected(t *testing.T, in *installation.Installation) (primary, standby *rig.Host) {
 	t.Helper()
 	await.True(t, "the cluster has no problem and a synchronous standby", func() bool {
-		out, err := in.Hosts[0].PCP(t.Context(), "status")
-		row := syncStandbyRow.FindStringSubmatch(out)
-		if err != nil || row == nil {
+		s, err := in.Hosts[0].Status(t.Context())
+		synchronous := slices.ContainsFunc(s.Nodes, func(n rig.Node) bool { return n.Sync == "sync" })
+		if err != nil || s.Healthy() != nil || !synchronous {
 			time.Sleep(time.Second) // each attempt starts a process
 			return false
 		}
-		if primary, standby = in.Hosts[0], in.Hosts[1]; row[1] == primary.Name {
+		if primary, standby = in.Hosts[0], in.Hosts[1]; s.Primary() == standby.Name {
 			primary, standby = standby, primary
 		}
 		from, _ := primary.Query(t.Context(), "SELECT host(client_addr) FROM pg_stat_replication WHERE sync_state = 'sync'")

@@ -2,7 +2,6 @@ package failover
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,10 +12,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
-	"github.com/pgproxy/pgproxy/pcp"
 )
 
 const (
@@ -109,25 +108,9 @@ func neighbor(h *rig.Host) *rig.Host {
 	return h.Site.Hosts[slices.IndexFunc(h.Site.Hosts, func(o *rig.Host) bool { return o != h && o.HasServer })]
 }
 
-// siteStatus is the JSON output of status.
-type siteStatus struct {
-	Nodes          []pcp.Node
-	Watchdog       pcp.Watchdog
-	Sites          []pcp.Site
-	Trouble, Notes []struct{ Kind, Reason string }
-}
-
-func siteStatusOf(ctx context.Context, h *rig.Host) (status siteStatus, err error) {
-	out, err := h.PCP(ctx, "-o", "json", "status") // also fails if there is a problem
-	if invalid := json.NewDecoder(strings.NewReader(out)).Decode(&status); invalid != nil {
-		return status, errors.Join(invalid, err)
-	}
-	return status, nil
-}
-
-// problems returns the kinds of the problems, separated by spaces. It includes the notes about sites, because a new
+// siteProblems returns the kinds of the problems, separated by spaces. It includes the notes about sites, because a new
 // problem is a note at first.
-func (s siteStatus) problems() string {
+func siteProblems(s clusterstatus.Status) string {
 	var kinds []string
 	for i, p := range slices.Concat(s.Trouble, s.Notes) {
 		if i < len(s.Trouble) || strings.HasPrefix(p.Kind, "site") {
@@ -148,25 +131,23 @@ func (s *spread) healthy(problems ...string) (primary *rig.Host) {
 			return fmt.Errorf("%d servers are primaries, want 1", len(all))
 		}
 		primary = all[0]
-		status, err := siteStatusOf(ctx, primary)
+		status, err := primary.Status(ctx)
 		if err != nil {
 			return err
 		}
-		if got, want := status.problems(), strings.Join(problems, " "); got != want {
+		if got, want := siteProblems(status), strings.Join(problems, " "); got != want {
 			return fmt.Errorf("the problems are %q, want %q", got, want)
 		}
-		for _, m := range status.Watchdog.Members {
-			if m.State != "leader" && m.State != "follower" {
-				return fmt.Errorf("the member %s is %s, want it to vote", m.Name, m.State)
-			}
+		if err := status.Healthy(problems...); err != nil {
+			return err
+		}
+		if i := slices.IndexFunc(status.Watchdog.Members, func(m clusterstatus.Member) bool { return !m.Votes() }); i >= 0 {
+			return fmt.Errorf("got the member %+v, want it to vote", status.Watchdog.Members[i])
 		}
 		if streams, err := primary.Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'"); streams != "3" {
 			return fmt.Errorf("%q standbys stream (%w), want 3", streams, err)
 		}
-		if i := slices.IndexFunc(status.Nodes, func(n pcp.Node) bool { return n.Status != "up" }); i >= 0 {
-			return fmt.Errorf("%s is %s, want up", status.Nodes[i].Name, status.Nodes[i].Status)
-		}
-		if h := s.synchronous(ctx, primary); h == nil || h.Site == primary.Site || status.loss(primary.Site) == "commits" {
+		if h := s.synchronous(ctx, primary); h == nil || h.Site == primary.Site || lossOf(status, primary.Site) == "commits" {
 			return fmt.Errorf("no standby at another site has all commits of %s: %+v", primary.Name, status.Sites)
 		}
 		return errors.Join(s.holdsVIP(s.east), s.holdsVIP(s.west))
@@ -196,11 +177,11 @@ func (s *spread) holdsVIP(site *rig.Site) error {
 	return fmt.Errorf("%s is on %v, want one host of %s", site.VIP, names, site.Name)
 }
 
-// loss returns what the loss of a site would cost, or "" if status does not say.
-func (s siteStatus) loss(site *rig.Site) string {
+// lossOf returns what the loss of a site would cost, or "" if status does not say.
+func lossOf(s clusterstatus.Status, site *rig.Site) string {
 	for _, entry := range s.Sites {
 		if entry.Name == site.Name {
-			return string(entry.Loss)
+			return entry.Loss
 		}
 	}
 	return ""
@@ -211,8 +192,8 @@ func (s *spread) predicts(site *rig.Site, cost string) {
 	s.t.Helper()
 	primary := s.primary()
 	s.until("status names the cost of losing "+site.Name, func(ctx context.Context) error {
-		status, err := siteStatusOf(ctx, primary)
-		return errors.Join(err, await.Equal(status.loss(site), cost))
+		status, err := primary.Status(ctx)
+		return errors.Join(err, await.Equal(lossOf(status, site), cost))
 	})
 }
 
@@ -220,9 +201,9 @@ func (s *spread) predicts(site *rig.Site, cost string) {
 func (s *spread) reports(h *rig.Host, kind string) {
 	s.t.Helper()
 	s.until("status reports "+kind, func(ctx context.Context) error {
-		status, err := siteStatusOf(ctx, h)
-		if err == nil && !slices.Contains(strings.Fields(status.problems()), kind) {
-			err = fmt.Errorf("the problems are %q", status.problems())
+		status, err := h.Status(ctx)
+		if err == nil && !slices.Contains(strings.Fields(siteProblems(status)), kind) {
+			err = fmt.Errorf("the problems are %q", siteProblems(status))
 		}
 		return err
 	})

@@ -47,7 +47,7 @@ func (s *spread) label() {
 	shows := func(sites, problems string) {
 		s.t.Helper()
 		s.until("status shows the sites "+sites, func(ctx context.Context) error {
-			status, err := siteStatusOf(ctx, s.h1)
+			status, err := s.h1.Status(ctx)
 			got := make([]string, len(s.Hosts))
 			for _, m := range status.Watchdog.Members {
 				for i, h := range s.Hosts {
@@ -56,7 +56,7 @@ func (s *spread) label() {
 					}
 				}
 			}
-			return errors.Join(err, await.Equal(strings.Join(got, " "), sites), await.Equal(status.problems(), problems))
+			return errors.Join(err, await.Equal(strings.Join(got, " "), sites), await.Equal(siteProblems(status), problems))
 		})
 	}
 	set := func(h *rig.Host, site string) {
@@ -253,7 +253,7 @@ func (s *spread) testCut(site *rig.Site) {
 		if site == s.east {
 			observer = s.west.Hosts[0]
 		}
-		status, err := siteStatusOf(ctx, observer)
+		status, err := observer.Status(ctx)
 		for _, m := range status.Watchdog.Members {
 			if m.Site == site.Name {
 				err = errors.Join(err, await.Equal(m.State, "lost"))

@@ -104,15 +104,6 @@ func (t *slotsTest) awaitReady(h *rig.Host, copies string) {
 	t.awaitSlots(h, "stream ready "+copies+"; subscription ready "+copies)
 }
 
-// awaitHealthy waits until status reports no problem.
-func (t *slotsTest) awaitHealthy(h *rig.Host) {
-	t.Helper()
-	await.Until(t, "status reports no problem", func(ctx context.Context) error {
-		_, err := h.PCP(ctx, "status")
-		return err
-	})
-}
-
 func (t *slotsTest) startConsumers() {
 	t.Helper()
 	t.awaitHealthy(t.in.Hosts[0])

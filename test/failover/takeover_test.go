@@ -70,15 +70,12 @@ func (p *pair) says(h *rig.Host, verb string, texts ...string) {
 	}, sparingly)
 }
 
-// whole waits until both members vote, the standby is synchronous, and there is no problem.
+// whole waits until the cluster is healthy with a second member, and the standby is synchronous.
 func (p *pair) whole(h *rig.Host) {
 	p.t.Helper()
 	p.says(h, "watchdog", " follower ")
 	p.says(h, "nodes", " sync ")
-	await.Until(p.t, "no problem", func(ctx context.Context) error {
-		_, err := h.PCP(ctx, "status")
-		return err
-	})
+	await.Until(p.t, h.Name+" sees a healthy cluster", h.Healthy)
 }
 
 // exec runs sql through the virtual IP.

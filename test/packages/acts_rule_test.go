@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 )
 
@@ -53,8 +54,8 @@ func (s *stage) playHarmless(all []act, host string) {
 		undo[a.brief] = slices.Insert(undo[a.brief], 0, s.perform(a, host))
 		allowed = append(allowed, strings.Split(a.note, "|")...)
 	}
-	s.awaitChecks(housekeeping, func(report statusReport) error {
-		notes := slices.DeleteFunc(report.Notes, func(note finding) bool { return slices.Contains(allowed, note.Kind) })
+	s.awaitChecks(housekeeping, func(report clusterstatus.Status) error {
+		notes := slices.DeleteFunc(report.Notes, func(note clusterstatus.Finding) bool { return slices.Contains(allowed, note.Kind) })
 		if raised := slices.Concat(report.Trouble, notes); len(raised) > 0 {
 			return fmt.Errorf("%s raises %+v, want nothing", s.round, raised)
 		}
@@ -73,11 +74,11 @@ func (s *stage) playHarmless(all []act, host string) {
 func (s *stage) playHarmful(a act, host string) (outcome string) {
 	undo := s.perform(a, host)
 	began := time.Now()
-	var problems []finding
-	var named finding
-	err := s.poll("status names "+a.name, patience, func(report statusReport) error {
+	var problems []clusterstatus.Finding
+	var named clusterstatus.Finding
+	err := s.poll("status names "+a.name, patience, func(report clusterstatus.Status) error {
 		problems = report.Trouble
-		i := slices.IndexFunc(problems, func(f finding) bool { return a.isNamedBy(f, host) })
+		i := slices.IndexFunc(problems, func(f clusterstatus.Finding) bool { return a.isNamedBy(f, host) })
 		if i < 0 {
 			return fmt.Errorf("the problems are %+v, want one with %s and %q", problems, host, a.cause)
 		}
@@ -110,7 +111,7 @@ func (s *stage) playHarmful(a act, host string) (outcome string) {
 
 // isNamedBy reports whether a problem names the cause of the act, and its host unless it affects all. A refused
 // monitor role is node_trouble at once, which does not count, because only not_ready has the advice.
-func (a act) isNamedBy(f finding, host string) bool {
+func (a act) isNamedBy(f clusterstatus.Finding, host string) bool {
 	namesHost := a.on == theCatalog || f.Node == host || f.Member == host || strings.Contains(f.Reason, host)
 	return namesHost && f.Kind != "node_trouble" && regexp.MustCompile(a.cause).MatchString(f.Reason)
 }
@@ -122,7 +123,7 @@ var advisedCommand = regexp.MustCompile("(?:on (h\\d|the primary), )?(?:run|and 
 func (s *stage) followAdvice(a act, host string) {
 	s.t.Helper()
 	followed := map[string]bool{}
-	err := s.poll("the advice has repaired "+a.name, patience, func(report statusReport) error {
+	err := s.poll("the advice has repaired "+a.name, patience, func(report clusterstatus.Status) error {
 		for _, f := range report.Trouble {
 			commands := advisedCommand.FindAllStringSubmatch(f.Reason, -1)
 			if key := fmt.Sprint(commands); a.isNamedBy(f, host) && commands != nil && !followed[key] {
@@ -160,9 +161,9 @@ func (s *stage) trial(host string, w *writer) {
 	step := func(what, on, command string, done func(primary string) bool) {
 		s.t.Helper()
 		s.sh(on, command)
-		err := s.poll(what+" has succeeded after "+s.round.String(), patience, func(report statusReport) error {
-			if !done(report.primary()) {
-				return fmt.Errorf("the primary is %q, and the problems are %+v", report.primary(), report.Trouble)
+		err := s.poll(what+" has succeeded after "+s.round.String(), patience, func(report clusterstatus.Status) error {
+			if !done(report.Primary()) {
+				return fmt.Errorf("the primary is %q, and the problems are %+v", report.Primary(), report.Trouble)
 			}
 			return s.healthy(report)
 		})
@@ -196,10 +197,10 @@ func (s *stage) awaitHealthy(what string) {
 
 // awaitChecks waits for the given time, and until the agents have had enough checks to confirm a defect. Each status
 // meanwhile must pass verify.
-func (s *stage) awaitChecks(atLeast time.Duration, verify func(statusReport) error) {
+func (s *stage) awaitChecks(atLeast time.Duration, verify func(clusterstatus.Status) error) {
 	s.t.Helper()
 	until := time.Now().Add(max(atLeast, 4*checkInterval))
-	err := s.poll("the agents have checked their servers", patience, func(report statusReport) error {
+	err := s.poll("the agents have checked their servers", patience, func(report clusterstatus.Status) error {
 		if err := verify(report); err != nil {
 			return await.Stop(err)
 		}

@@ -1,8 +1,8 @@
 package packages
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 )
 
@@ -55,7 +56,6 @@ func newStage(t *testing.T) *stage {
 func (s *stage) setUp() {
 	began := time.Now()
 	deb, _ := newDeb(s.t)
-	_, initialize, _ := threeCommands(s.t)
 	s.all(func(_ string, m *machine) {
 		m.put(deb)
 		m.runWithInput(fmt.Sprintf("[Service]\nEnvironment=PGPROXY_TEST_READINESS_INTERVAL=%v\n", checkInterval),
@@ -64,9 +64,7 @@ func (s *stage) setUp() {
 	h1 := s.hosts["h1"]
 	h1.server()
 	h1.sql("postgres", "CREATE ROLE root SUPERUSER LOGIN; CREATE ROLE nobody LOGIN; CREATE DATABASE rescue; ALTER SYSTEM SET log_checkpoints = off")
-	for i, join := range printedJoins(s.t, h1.run(initialize+" --synchronous --yes"), 2) {
-		s.hosts[fmt.Sprint("h", i+2)].run(join + " --yes")
-	}
+	s.initAndJoin(founding{options: "--synchronous"})
 	s.awaitHealthy("the new cluster is healthy")
 	s.t.Logf("the cluster was set up in %v", time.Since(began).Round(time.Second))
 }
@@ -116,7 +114,7 @@ func (s *stage) nft(host, rules string) {
 }
 
 // poll repeats a check of the status until it passes or the limit is over.
-func (s *stage) poll(what string, limit time.Duration, check func(statusReport) error) error {
+func (s *stage) poll(what string, limit time.Duration, check func(clusterstatus.Status) error) error {
 	return await.Poll(s.t.Context(), what, func(context.Context) error {
 		report, err := s.hosts[s.asked].status()
 		if err != nil {
@@ -126,15 +124,15 @@ func (s *stage) poll(what string, limit time.Duration, check func(statusReport) 
 	}, await.Every(300*time.Millisecond), await.Limit(limit))
 }
 
-// healthy returns an error unless there is no problem, both standbys stream, and a failover would work. It sets s.primary.
-func (s *stage) healthy(report statusReport) error {
-	if err := report.complete(len(s.hosts)); err != nil || len(report.Trouble) > 0 {
-		return errors.Join(err, fmt.Errorf("the problems are %+v", report.Trouble))
+// healthy returns an error unless the cluster is healthy and a failover would work. It sets s.primary.
+func (s *stage) healthy(report clusterstatus.Status) error {
+	if err := cmp.Or(report.Healthy(), report.HasServers(len(s.hosts))); err != nil {
+		return err
 	}
 	if check := report.FailoverCheck; check.Answer != "yes" {
 		return fmt.Errorf("the answer about a failover is %+v, want yes", check)
 	}
-	s.primary = report.primary()
+	s.primary = report.Primary()
 	return nil
 }
 

@@ -173,10 +173,3 @@ func (c cluster) losePrimary() {
 		c.t.Errorf("rows 1 and 2 were acknowledged, there are %q", got)
 	}
 }
-
-// awaitHealthy waits until pgproxy status reports no problem, two streaming standbys, and a primary whose
-// name matches the pattern primary.
-func (m *machine) awaitHealthy(primary string) {
-	m.t.Helper()
-	m.wait("all is well", "", `s=$(sudo pgproxy status) && [ "$(echo "$s" | grep -c streaming)" = 2 ] && echo "$s" | grep "^primary `+primary+` " || { echo "$s"; exit 1; }`)
-}

@@ -130,7 +130,8 @@ func TestJoinAndLeave(t *testing.T) {
 	phase("a witness joins and leaves")
 	h3.run("systemctl stop postgresql@15-main; mv /usr/lib/postgresql /usr/lib/away; cp -a /etc/passwd /etc/group /etc/shadow /etc/gshadow .; userdel -f postgres")
 	h3.killAtEachStep(h2.invitation()+" --witness", 5)
-	h1.wait("all is well", "", "pgproxy status && pgproxy watchdog | grep h3")
+	h1.awaitHealthyOf(2)
+	h1.awaitOutput("pgproxy watchdog", "h3")
 	h3.run("pgproxy leave --yes; mv /usr/lib/away /usr/lib/postgresql; cp -a passwd group shadow gshadow /etc")
 
 	phase("the former witness joins with a server")

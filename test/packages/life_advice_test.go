@@ -5,12 +5,14 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 )
 
 // A limit is a refusal or a lasting note that the manual lists.
 type limit struct {
 	applies func(draw) bool
-	message string // part of the message
+	message string // part of a refusal, or of a note's "kind: text"
 
 	page, heading, words string // the manual has words under this heading
 }
@@ -26,7 +28,7 @@ var refusals = []limit{
 }
 
 var lastingNotes = []limit{
-	{having("two-hosts"), "would stop writes", "two-hosts.md", "Choices for two hosts", "notes which host's loss would stop writes"},
+	{having("two-hosts"), "host_needed: ", "two-hosts.md", "Choices for two hosts", "notes which host's loss would stop writes"},
 	{having("mount-point"), "--in-place", "existing-server.md", "Existing standbys and directories", "`pgproxy status` has a note"},
 }
 
@@ -82,14 +84,14 @@ var repair = regexp.MustCompile(`in database (\S+) run (REINDEX .*) and then (AL
 
 // followStatus does what a problem advises, if the manual lists its kind as an effect of the step. It does that once for
 // each text, so a problem that outlasts its advice fails the life.
-func (l *life) followStatus(f finding, primary string) (err error) {
+func (l *life) followStatus(f clusterstatus.Finding, primary string) (err error) {
 	if primary == "" || !slices.Contains(l.want.effects, f.Kind) || slices.Contains(l.want.effects, f.Reason) {
 		return nil
 	}
 	l.want.effects = append(l.want.effects, f.Reason)
 	l.t.Logf("following the advice: %s", f.Reason)
 	switch statements := repair.FindStringSubmatch(f.Reason); {
-	case strings.Contains(f.Reason, "take a new base backup"):
+	case f.Kind == "archive_hole":
 		l.sh(primary, "take_backup")
 	case f.Kind == "server_in_unit":
 		l.sh(primary, advice.FindString(f.Reason)+" --yes")

@@ -3,7 +3,6 @@ package packages
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
-	"github.com/pgproxy/pgproxy/pcp"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 )
 
 // expected is what the checks compare the cluster with. A step changes only what the manual says that it changes.
@@ -96,66 +95,16 @@ func (l *life) check() {
 	l.want.unloggedLost, l.want.effects = false, nil
 }
 
-// A statusReport is the output of pgproxy status -o json.
-type statusReport struct {
-	Watchdog       pcp.Watchdog
-	Nodes          []pcp.Node
-	Tasks          map[string]string
-	Trouble, Notes []finding
-	FailoverCheck  struct {
-		Answer, Text string
-		Checked      time.Time
-	} `json:"failover_check"`
-}
-
-// A finding is a problem or a note.
-type finding struct{ Kind, Node, Member, Reason string }
-
-func (l *life) status(name string) (statusReport, error) { return l.hosts[name].status() }
-
-func (m *machine) status() (s statusReport, err error) {
-	out, exit := m.try("", "pgproxy status -o json 2>/dev/null")
-	if err := json.Unmarshal([]byte(out), &s); err != nil || s.Notes == nil || (exit != nil) != (len(s.Trouble) > 0) {
-		return s, errors.Join(fmt.Errorf("pgproxy status prints %q", out), err, exit)
-	}
-	return s, nil
-}
-
-// primary returns the name of the primary, or "" if none is up.
-func (s statusReport) primary() string {
-	for _, n := range s.Nodes {
-		if n.Role == "primary" && n.Status == "up" {
-			return n.Name
-		}
-	}
-	return ""
-}
-
-// complete returns an error unless there are the given number of servers, all standbys stream, and nothing is in progress.
-func (s statusReport) complete(servers int) error {
-	streaming := 0
-	for _, n := range s.Nodes {
-		if n.Status == "up" && n.ReplicationState == "streaming" {
-			streaming++
-		}
-	}
-	if s.primary() == "" || streaming != servers-1 || len(s.Nodes) != servers || len(s.Tasks) > 0 || s.Watchdog.Operation != nil {
-		return fmt.Errorf("the primary is %q, %d of %d servers stream, the tasks are %v, and the operation is %+v",
-			s.primary(), streaming, len(s.Nodes), s.Tasks, s.Watchdog.Operation)
-	}
-	return nil
-}
-
 // checkStatus returns an error unless a member sees a primary, streaming standbys, and neither a problem nor a note
 // other than those that the manual lists for the drawn server. It sets l.primary.
 func (l *life) checkStatus(name string) error {
-	s, err := l.status(name)
-	notes := slices.DeleteFunc(s.Notes, func(note finding) bool { return l.listed(lastingNotes, note.Reason) })
+	s, err := l.hosts[name].status()
+	notes := slices.DeleteFunc(s.Notes, func(note clusterstatus.Finding) bool { return l.listed(lastingNotes, note.Kind+": "+note.Reason) })
 	for _, f := range slices.Concat(s.Trouble, notes) {
-		err = errors.Join(err, fmt.Errorf("%+v", f), l.followStatus(f, s.primary()))
+		err = errors.Join(err, fmt.Errorf("%+v", f), l.followStatus(f, s.Primary()))
 	}
-	if err = errors.Join(err, s.complete(len(l.hosts))); err == nil {
-		l.primary = s.primary()
+	if err = errors.Join(err, s.Healthy(), s.HasServers(len(l.hosts))); err == nil {
+		l.primary = s.Primary()
 	}
 	return err
 }

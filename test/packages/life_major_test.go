@@ -113,7 +113,7 @@ func (l *life) majorUpgrade() {
 	l.want.timeline, l.want.effects = "00000001\n", []string{"archive_hole", "collation_changed"}
 	if l.archives() {
 		l.until("the new version archives", func() error { return l.succeeds(l.primary, "pgproxy server psql -Atc 'SHOW archive_command' | grep .") })
-		l.until("status asks for a base backup", func() error { return l.succeeds(l.primary, "pgproxy status | grep 'take a new base backup'") })
+		l.hosts[l.primary].awaitFinding("archive_hole")
 	}
 	l.until("the advice of status has refreshed the collation", func() error {
 		const stale = "SELECT datname FROM pg_database WHERE datname = 'app' AND datcollversion <> pg_database_collation_actual_version(oid)"

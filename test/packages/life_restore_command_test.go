@@ -182,7 +182,7 @@ func shortLife(t *testing.T, values ...string) *life {
 	l := newLife(t, append(values, "pgbackrest", "locale-c"))
 	defer l.reportFailure()
 	l.firstServer()
-	l.initAndJoin()
+	l.found()
 	l.check()
 	return l
 }

@@ -50,19 +50,14 @@ func (l *life) firstServer() {
 	}
 }
 
-func (l *life) initAndJoin() {
-	_, initialize, _ := threeCommands(l.t)
+func (l *life) found() {
 	l.everywhere("dpkg -i " + downloaded)
-	printed := l.sh("h1", initialize+" --yes")
-	joins := printedJoins(l.t, printed, 2)
+	printed := l.initAndJoin(founding{beforeJoin: "prepare_standby; ", run: l.sh})
 	if _, raised, ok := strings.Cut(printed, "max_connections = '"); ok {
 		l.want.settings["max_connections"], _, _ = strings.Cut(raised, "'")
 	}
 	l.want.settings["wal_log_hints"] = "on" // pg_rewind needs it, so init sets it.
 	l.want.settings["hot_standby_feedback"] = "on"
-	for i, name := range l.standbys() {
-		l.sh(name, "prepare_standby; "+joins[i]+" --yes")
-	}
 	if !l.archives() {
 		return
 	}
@@ -109,8 +104,8 @@ func (l *life) failover() {
 func (l *life) awaitOtherPrimary(old string) {
 	l.t.Helper()
 	l.onEach("sees another primary than "+old, func(name string) error {
-		s, err := l.status(name)
-		if now := s.primary(); err == nil && (now == "" || now == old) {
+		s, err := l.hosts[name].status()
+		if now := s.Primary(); err == nil && (now == "" || now == old) {
 			err = fmt.Errorf("the primary is %q, with the problems %+v", now, s.Trouble)
 		}
 		return err

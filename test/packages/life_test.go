@@ -88,7 +88,7 @@ func live(t *testing.T, d draw) {
 	defer l.reportFailure()
 
 	l.do("the first server", (*life).firstServer)
-	steps := append([]lifeStep{{name: "init and join", do: (*life).initAndJoin}}, d.steps()...)
+	steps := append([]lifeStep{{name: "init and join", do: (*life).found}}, d.steps()...)
 	for _, s := range append(steps, lifeStep{name: "power cut", do: (*life).powerCut}) {
 		l.do(s.name, func(l *life) { s.do(l); l.check() })
 	}

@@ -56,7 +56,7 @@ func newLayoutSite(t *testing.T, y majorLayout) *majorSite {
 	h1.runWithInput(`CREATE ROLE app LOGIN PASSWORD '`+password+`'; CREATE DATABASE app OWNER app; CREATE TABLESPACE space OWNER app LOCATION '/srv/db/space';
 		\c app
 		SET ROLE app; CREATE TABLE log (client text) TABLESPACE space; INSERT INTO log VALUES ('before')`, psql)
-	s.initAndJoin("watchdog: {lease: 4s}\nhealth: {timeout: 4s}\n") // The rehearsal keeps all CPUs busy.
+	s.found("watchdog: {lease: 4s}\nhealth: {timeout: 4s}\n") // The rehearsal keeps all CPUs busy.
 	s.onServers(func(m *machine) {
 		m.installVersion(17)
 		if y.unit != "" {

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -17,9 +16,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/pcp"
 )
 
 // otherVersions is the directory that scripts/upgrade-versions.sh fills. Every machine has it at its real path.
@@ -63,7 +63,7 @@ func newMajorSite(t *testing.T, version int, witness bool, config string, before
 	h1.server()
 	h1.sql("app", "SET ROLE app; CREATE TABLE log (client text); CREATE INDEX ON log (client)")
 	before(h1)
-	s.initAndJoin(config)
+	s.found(config)
 	return s
 }
 
@@ -103,18 +103,11 @@ func bootMajorSite(t *testing.T, version int, witness bool) *majorSite {
 	return s
 }
 
-// initAndJoin runs pgproxy init on h1 with the further keys in config, and pgproxy join on the other hosts.
-func (s *majorSite) initAndJoin(config string) {
+// found runs pgproxy init on h1 with the further keys in config, and pgproxy join on the other hosts.
+func (s *majorSite) found(config string) {
 	s.t.Helper()
-	_, initialize, _ := threeCommands(s.t)
-	h1 := s.hosts["h1"]
-	h1.runWithInput(config, "cat >keys.yaml")
-	joins := printedJoins(s.t, h1.run(initialize+" --yes --config keys.yaml"), 2)
-	s.hosts["h2"].run(joins[0] + " --yes")
-	if len(s.servers) == 2 {
-		joins[1] += " --witness"
-	}
-	s.hosts["h3"].run(joins[1] + " --yes")
+	s.hosts["h1"].runWithInput(config, "cat >keys.yaml")
+	s.initAndJoin(founding{options: "--config keys.yaml", withWitness: len(s.servers) == 2})
 	s.awaitHealthy()
 }
 
@@ -157,18 +150,12 @@ func (s *majorSite) prepare(version int, options string) {
 	s.onServers(func(m *machine) { m.run(fmt.Sprintf("pgproxy upgrade prepare %d --yes %s", version, options)) })
 }
 
-// commandStatus is a part of the output of pgproxy status, whose fields differ from those of pcp.Status.
-type commandStatus struct {
-	Watchdog pcp.Watchdog
-	Nodes    []pcp.Node
-}
-
-func (s *majorSite) status() (status commandStatus) {
+func (s *majorSite) status() (status clusterstatus.Status) {
 	s.t.Helper()
-	out := s.hosts["h3"].wait("h3 responds", "", "pgproxy status -o json; [ $? != 2 ] && pgproxy watchdog >/dev/null")
-	if err := json.Unmarshal([]byte(out), &status); err != nil {
-		s.t.Fatalf("%v: %s", err, out)
-	}
+	s.hosts["h3"].awaitStatus("h3 has a majority", func(got clusterstatus.Status) error {
+		status = got
+		return await.Equal(got.CutOff == nil, true)
+	})
 	return status
 }
 
@@ -195,11 +182,11 @@ func (s *majorSite) awaitStreaming() {
 	})
 }
 
-// awaitHealthy also waits until there is no problem.
+// awaitHealthy also waits until the cluster is healthy.
 func (s *majorSite) awaitHealthy() {
 	s.t.Helper()
 	s.awaitStreaming()
-	s.hosts["h3"].wait("there is no problem", "", "pgproxy status")
+	s.hosts["h3"].awaitHealthyOf(len(s.servers))
 }
 
 // upgrade runs pgproxy upgrade on a host, and calls each with every line of its output, which it also returns. The command is

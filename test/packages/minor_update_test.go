@@ -22,7 +22,7 @@ const (
 func TestMinorUpdate(t *testing.T) {
 	pgtest.Long(t)
 	s := bootSite(t)
-	s.initAndJoin()
+	s.found()
 	h1, h2, h3 := s.hosts["h1"], s.hosts["h2"], s.hosts["h3"]
 	h1.moveToOwnUnit()
 	h1.run("pgproxy config set failover.synchronous=strict hold.drain=20s hold.timeout=2m")

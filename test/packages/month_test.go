@@ -67,18 +67,15 @@ func TestMonthAfterInit(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
 	s := bootSite(t)
-	s.initAndJoin()
+	s.found()
 	s.followTasks()
 }
 
-func (s *site) initAndJoin() {
-	h1 := s.hosts["h1"]
-	h1.server()
-	h1.put(s.deb)
-	h1.run("apt-get install -y " + downloaded + " && pgproxy init --vip 10.77.0.100/24 --yes")
-	for _, name := range []string{"h2", "h3"} {
-		s.joinByManual(readProcedure(s.t, "administration.md", "Add a host"), 1, s.hosts[name])
-	}
+// found installs the package, and runs init and join.
+func (s *site) found() {
+	s.hosts["h1"].server()
+	s.all(func(_ string, m *machine) { m.put(s.deb); m.run("apt-get install -y " + downloaded) })
+	s.initAndJoin(founding{})
 }
 
 func bootSite(t *testing.T) *site {

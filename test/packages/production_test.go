@@ -51,15 +51,12 @@ func TestBeforeProduction(t *testing.T) {
 	h1.sql("app", "CREATE TABLE orders ()")
 	h1.run(`cd /nfs && openssl req -x509 -newkey rsa:2048 -nodes -keyout server.key -out server.crt -subj /CN=db -addext subjectAltName=IP:10.77.0.100`)
 	deb, _ := newDeb(t)
-	install, initialize, _ := threeCommands(t)
+	install, _, _ := threeCommands(t)
 	c.all(func(_ string, m *machine) {
 		m.put(deb)
 		m.run("cp /nfs/server.* . && cp server.crt ca.crt && " + install)
 	})
-	printed := h1.run(initialize + " --yes")
-	joins := printedJoins(t, printed, 2)
-	c.hosts["h2"].run(joins[0] + " --yes")
-	c.hosts["h3"].run(joins[1] + " --yes")
+	printed := c.initAndJoin(founding{})
 	h1.awaitHealthy("h1")
 
 	words := strings.Fields(printed)

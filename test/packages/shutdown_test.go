@@ -19,7 +19,7 @@ func TestShutdownSwitchesOver(t *testing.T) {
 	h2.run(h1.invitation())
 
 	h1.run("systemctl restart pgproxy")
-	h1.wait("h2 streams from h1", "", "pgproxy status && pgproxy nodes | grep 'h2.*streaming'")
+	h1.awaitHealthyOf(2)
 	const note = "note: an unplanned loss of h1 would stop writes" // init has set two_hosts: primary_continues
 	if got := h1.run("cd /; sudo -u postgres pgproxy check"); !strings.Contains(got, note) {
 		t.Errorf("check prints:\n%swant %q", got, note)

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
@@ -47,12 +48,7 @@ func (c *Cluster) Environment() []string {
 }
 
 // Node is one row of SHOW pool_nodes.
-type Node struct {
-	Address     string
-	Status      string
-	Role        string
-	Replication string // pg_stat_replication.state
-}
+type Node = clusterstatus.Node
 
 // Nodes runs SHOW pool_nodes on the member that holds the virtual IP.
 func (c *Cluster) Nodes(ctx context.Context) ([]Node, error) {

@@ -400,22 +400,9 @@ func (c *Cluster) awaitStreaming(ctx context.Context, primary *Host) error {
 // standby is streaming.
 func (c *Cluster) AwaitReady(ctx context.Context) error {
 	return await.Poll(ctx, "the cluster is ready", func(ctx context.Context) error {
-		nodes, err := c.Nodes(ctx)
-		if err != nil {
-			return err
-		}
-		return checkReady(nodes)
+		_, err := c.replicating(ctx)
+		return err
 	})
-}
-
-// checkReady returns an error for the first node that is not up, or is a standby that is not streaming.
-func checkReady(nodes []Node) error {
-	for _, n := range nodes {
-		if n.Status != "up" || n.Role == "standby" && n.Replication != "streaming" {
-			return fmt.Errorf("%s is %s, %s, %q", n.Address, n.Status, n.Role, n.Replication)
-		}
-	}
-	return nil
 }
 
 // CutPower simulates a power failure by killing all members and servers. It kills the members first, so that

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -319,12 +320,12 @@ func (r *Run) membersVote(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var watchdog struct{ Members []member }
+	var watchdog struct{ Members []clusterstatus.Member }
 	if err := json.Unmarshal([]byte(text), &watchdog); err != nil {
 		return fmt.Errorf("read members: %w", err)
 	}
 	for _, m := range watchdog.Members {
-		if m.State != "leader" && m.State != "follower" {
+		if !m.Votes() {
 			return fmt.Errorf("member %s is %s", m.Name, m.State)
 		}
 	}

@@ -2,7 +2,6 @@ package scenario
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -213,35 +213,20 @@ func loseUnarchived(t target) injection {
 	return s
 }
 
-// statusLine is a problem or a note in the JSON output of pgproxy status.
-type statusLine struct{ Kind, Reason string }
-
-func (l statusLine) ofArchive() bool { return strings.HasPrefix(l.Kind, "archive_") }
-
-// status is the part of the JSON output of pgproxy status that a Day run checks.
-type status struct{ Trouble, Notes []statusLine }
-
-// readStatus runs pgproxy status on a host and parses the output.
-func readStatus(ctx context.Context, h *rig.Host) (s status, err error) {
-	text, err := h.PCP(ctx, "-o", "json", "status") // status exits with 1 if there is a problem
-	if decodeErr := json.NewDecoder(strings.NewReader(text)).Decode(&s); decodeErr != nil {
-		return s, errors.Join(err, decodeErr)
-	}
-	return s, nil
-}
+func ofArchive(f clusterstatus.Finding) bool { return strings.HasPrefix(f.Kind, "archive_") }
 
 // mentions reports whether any one of the lines contains all of the words.
-func mentions(lines []statusLine, words ...string) bool {
-	return slices.ContainsFunc(lines, func(l statusLine) bool {
+func mentions(lines []clusterstatus.Finding, words ...string) bool {
+	return slices.ContainsFunc(lines, func(l clusterstatus.Finding) bool {
 		return !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(l.Reason, word) })
 	})
 }
 
 // awaitStatus checks rule 9: it waits until the output of pgproxy status on a standby's host satisfies ok.
-func (t target) awaitStatus(ctx context.Context, what string, ok func(status) bool) error {
+func (t target) awaitStatus(ctx context.Context, what string, ok func(clusterstatus.Status) bool) error {
 	began := time.Now()
 	err := await.Poll(ctx, "status "+what, func(ctx context.Context) error {
-		s, err := readStatus(ctx, t.standby())
+		s, err := t.standby().Status(ctx)
 		if err != nil {
 			return err
 		}

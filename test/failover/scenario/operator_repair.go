@@ -2,7 +2,6 @@ package scenario
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"regexp"
@@ -10,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -19,28 +19,14 @@ const (
 	patience    = 8 * time.Second // how long the operator leaves a problem to pgproxy
 )
 
-// view is the JSON output of the command "status".
-type view struct {
-	Watchdog       struct{ Members []member }
-	Trouble, Notes []problem
-}
-
-type member struct{ Name, State string }
-
-type problem struct{ Kind, Node, Member, Reason string }
-
-func viewOf(ctx context.Context, h *rig.Host) (v view, err error) {
+func viewOf(ctx context.Context, h *rig.Host) (clusterstatus.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
-	text, err := h.PCP(ctx, "-o", "json", "status") // the command also fails if there is a problem
-	if invalid := json.NewDecoder(strings.NewReader(text)).Decode(&v); invalid != nil {
-		return v, fmt.Errorf("read status: %w", errors.Join(invalid, err))
-	}
-	return v, nil
+	return h.Status(ctx)
 }
 
-func (v view) votes(h *rig.Host) bool {
-	return slices.Contains(v.Watchdog.Members, member{h.Name, "leader"}) || slices.Contains(v.Watchdog.Members, member{h.Name, "follower"})
+func votes(s clusterstatus.Status, h *rig.Host) bool {
+	return slices.ContainsFunc(s.Watchdog.Members, func(m clusterstatus.Member) bool { return m.Name == h.Name && m.Votes() })
 }
 
 func statusOf(ctx context.Context, h *rig.Host) string {
@@ -64,12 +50,6 @@ func (o *operator) statusOfAll(ctx context.Context) string {
 
 // oftenSilent is a problem that the faults of earlier rounds cause. It has no remedy, and lasts for up to ten minutes.
 const oftenSilent = "often_silent"
-
-// onlyOftenSilent reports whether status on h shows oftenSilent and no other problem.
-func onlyOftenSilent(ctx context.Context, h *rig.Host) bool {
-	v, err := viewOf(ctx, h)
-	return err == nil && len(v.Trouble) > 0 && !slices.ContainsFunc(v.Trouble, func(p problem) bool { return p.Kind != oftenSilent })
-}
 
 // rebuildAdvice matches the problems of a server that has no data or is in quarantine.
 var rebuildAdvice = regexp.MustCompile(`pgproxy recover|an operator must (inspect|decide)`)
@@ -96,7 +76,7 @@ func (o *operator) tend(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(o.Hosts, func(h *rig.Host) bool { return !h.IsOff() && !v.votes(h) }); i >= 0 {
+	if i := slices.IndexFunc(o.Hosts, func(h *rig.Host) bool { return !h.IsOff() && !votes(v, h) }); i >= 0 {
 		return fmt.Errorf("%s has no vote", o.Hosts[i].Name)
 	}
 	if i := slices.IndexFunc(o.Hosts, (*rig.Host).IsOff); i >= 0 { // after a takeover, one host at a time

@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,8 +28,8 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// awaitHealthy waits until all standbys are streaming, the synchronous standby is in effect, and status exits
-// with 0 on all members. Without the last condition, a status command that always fails would pass the check
+// awaitHealthy waits until all standbys are streaming, the synchronous standby is in effect, and all members
+// see a healthy cluster. Without the last condition, a status command that always fails would pass the check
 // that outages are reported (check 1).
 func (r *partialRound) awaitHealthy(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
@@ -46,8 +47,9 @@ func (r *partialRound) awaitHealthy(ctx context.Context) error {
 			return err
 		}
 		for _, h := range r.Hosts {
-			if _, err := h.PCP(ctx, "status"); err != nil && !onlyOftenSilent(ctx, h) {
-				return err
+			s, err := h.Status(ctx)
+			if err := cmp.Or(err, s.Healthy(oftenSilent)); err != nil {
+				return fmt.Errorf("%s: %w", h.Name, err)
 			}
 		}
 		return nil

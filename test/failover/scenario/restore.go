@@ -72,8 +72,8 @@ func (c *Chaos) checkBackup(ctx context.Context, r *Run) error {
 // complete.
 func archiveProblemsEnd(ctx context.Context, h *rig.Host) error {
 	err := await.Poll(ctx, "status has no problem with the complete archive", func(ctx context.Context) error {
-		s, err := readStatus(ctx, h)
-		if i := slices.IndexFunc(s.Trouble, statusLine.ofArchive); i >= 0 {
+		s, err := h.Status(ctx)
+		if i := slices.IndexFunc(s.Trouble, ofArchive); i >= 0 {
 			return errors.New(s.Trouble[i].Reason)
 		}
 		return err

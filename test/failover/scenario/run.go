@@ -309,21 +309,7 @@ func (r *Run) settled(ctx context.Context) error {
 			return errors.Join(fmt.Errorf("%s is not part of the majority", h.Name), err)
 		}
 	}
-	nodes, err := r.Nodes(ctx)
-	if err != nil {
-		return err
-	}
-	return nodesSettled(nodes, primaries[0])
-}
-
-func nodesSettled(nodes []rig.Node, primary *rig.Host) error {
-	for _, n := range nodes {
-		isPrimary := strings.HasPrefix(n.Address, primary.IP+":")
-		if n.Status != "up" || isPrimary != (n.Role == "primary") || !isPrimary && n.Replication != "streaming" {
-			return fmt.Errorf("the holder shows %s as %s, %s, %q", n.Address, n.Status, n.Role, n.Replication)
-		}
-	}
-	return nil
+	return r.ShowsPrimary(ctx, primaries[0])
 }
 
 func names(hosts []*rig.Host) string {

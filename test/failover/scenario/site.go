@@ -135,7 +135,7 @@ func addMember(ctx context.Context, all []*rig.Host, via, h *rig.Host) error {
 		args = append(args, "--witness")
 	}
 	return await.Poll(ctx, h.Name+" votes", func(ctx context.Context) error {
-		if v, err := viewOf(ctx, via); err != nil || v.votes(h) {
+		if v, err := viewOf(ctx, via); err != nil || votes(v, h) {
 			return err
 		}
 		_, err := via.PCP(ctx, args...)

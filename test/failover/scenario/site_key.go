@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
 )
@@ -71,7 +72,7 @@ func (k *differingKey) correct(ctx context.Context) error {
 }
 
 // explains reports whether the difference accounts for a problem, and records whether the problem names it.
-func (k *differingKey) explains(p problem) bool {
+func (k *differingKey) explains(p clusterstatus.Finding) bool {
 	if k.host == nil {
 		return false
 	}

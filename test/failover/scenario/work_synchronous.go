@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -59,7 +60,7 @@ func (t target) stranger(kind string, from *rig.Host, exact bool, start startStr
 			return err
 		}
 		if exact {
-			return t.awaitStatus(ctx, "reports the stranger", func(s status) bool { return mentions(s.Trouble, from.IP) })
+			return t.awaitStatus(ctx, "reports the stranger", func(s clusterstatus.Status) bool { return mentions(s.Trouble, from.IP) })
 		}
 		return t.confirmsNothing(ctx, from)
 	}
@@ -83,12 +84,12 @@ func noSecondTry(begin func(context.Context) error) func(context.Context) error 
 // archive problems. Outside receivers of earlier rounds must therefore have disappeared from status.
 func (t target) awaitProtected(ctx context.Context) error {
 	return await.Poll(ctx, "the guarantee is in force", func(ctx context.Context) error {
-		s, err := readStatus(ctx, t.standby())
+		s, err := t.standby().Status(ctx)
 		if err != nil {
 			return err
 		}
 		for _, line := range s.Trouble {
-			if !line.ofArchive() { // archive problems are checked at the end (rule 10)
+			if !ofArchive(line) { // archive problems are checked at the end (rule 10)
 				return errors.New(line.Reason)
 			}
 		}
@@ -185,7 +186,7 @@ func localCommits(t target) injection {
 		if err != nil {
 			return err
 		}
-		if err := t.awaitStatus(ctx, "has a note on the role", func(s status) bool { return mentions(s.Notes, role, "synchronous_commit") }); err != nil {
+		if err := t.awaitStatus(ctx, "has a note on the role", func(s clusterstatus.Status) bool { return mentions(s.Notes, role, "synchronous_commit") }); err != nil {
 			return err
 		}
 		// The writer connects directly to the server, so that its commits do not depend on the member that
@@ -235,7 +236,7 @@ func subscription(t target) injection {
 		if err != nil {
 			return err
 		}
-		return t.awaitStatus(ctx, "has a note on the subscription", func(s status) bool { return mentions(s.Notes, "ALTER SUBSCRIPTION", name) })
+		return t.awaitStatus(ctx, "has a note on the subscription", func(s clusterstatus.Status) bool { return mentions(s.Notes, "ALTER SUBSCRIPTION", name) })
 	}
 	s := t.work("the cluster has the subscription "+name, noSecondTry(func(ctx context.Context) error {
 		_, err := onPrimary(ctx, fmt.Sprintf("CREATE SUBSCRIPTION %s CONNECTION '%s dbname=postgres' PUBLICATION feed WITH (copy_data = false)",
