@@ -159,6 +159,8 @@ type Verdict struct {
 	// Precaution is true if Asks and AsksLater are set only because a schema change could have gone unnoticed.
 	// Like AsksLater, only the caller sets it.
 	Precaution bool
+	// PresumedQuiet is true if Quiet is false only because the cached catalog is outdated. Only the caller sets it.
+	PresumedQuiet bool
 	// Untyped is true if the query is proven to run no PL/pgSQL function that declares a variable whose type
 	// depends on search_path (see Traits.TypesByPath).
 	Untyped bool

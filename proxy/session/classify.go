@@ -182,7 +182,7 @@ func (n *statements) reclassify(st *statement) {
 		st.verdict = n.env.Classify(sql)
 	default: // the query string was not retained
 		v := *st.verdict
-		v.Read, v.Quiet, v.Clean, v.Conditions = false, false, false, nil
+		v.Read, v.Quiet, v.PresumedQuiet, v.Clean, v.Conditions = false, false, false, false, nil
 		st.verdict = &v
 	}
 }
@@ -302,13 +302,13 @@ func (n *statements) commandOf(m *message) txCommand {
 
 // provenQuiet reports whether a statement is proven to change no data, take no locks and leave no state.
 // Verdict.Read is not sufficient, because an administrator can declare a statement to be a read and rely on
-// the standby to reject any write.
+// the standby to reject any write. A proof under an outdated catalog counts, because recheckWrites examines it again.
 func (n *statements) provenQuiet(v *lb.Verdict) bool {
 	if v.Effects != lb.EffectExecute || !v.InnerQuiet {
-		return v.Quiet
+		return v.Quiet || v.PresumedQuiet
 	}
 	st := n.lookup([]byte(v.Name))
-	return st != nil && (st.sql != nil && st.verdict.InnerQuiet || st.sql == nil && st.verdict.Quiet)
+	return st != nil && (st.sql != nil && st.verdict.InnerQuiet || st.sql == nil && (st.verdict.Quiet || st.verdict.PresumedQuiet))
 }
 
 // repeatable reports whether the message may run again on another server if its server is lost. That is safe

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
 )
 
@@ -84,7 +85,10 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 		return
 	}
 	if v.Asks {
-		own.scheduleStateQuery(s, v)
+		precaution := s.tx == pgwire.TxIdle && own.isPrecautionRead(v)
+		if own.scheduleStateQuery(s, v); precaution {
+			own.onlyPrecaution = true
+		}
 	}
 	if v.Unread {
 		own.ensureRare()
@@ -247,7 +251,11 @@ func (own *settings) recheckLater(v *lb.Verdict, sql []byte) bool {
 	// Wait for two catalog reads, because one that is already in progress may have started before this
 	// statement.
 	own.unclassifiedUntil = own.env.CatalogReads() + 2
-	own.notePrecaution(v)
+	if own.isPrecautionRead(v) {
+		own.onlyPrecaution = true // dropPrecaution classifies the statement again
+	} else {
+		own.notePrecaution(v)
+	}
 	own.pins |= pinUnclassified
 	return true
 }

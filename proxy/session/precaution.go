@@ -16,6 +16,12 @@ func (own *settings) notePrecaution(v *lb.Verdict) {
 	own.onlyPrecaution = stateless && (own.onlyPrecaution || !own.pinned(pinUndecided))
 }
 
+// isPrecautionRead reports whether the pins are still only a precaution after a statement that an outdated catalog proves
+// to leave no state. The loss of the primary must not end the session of such a read.
+func (own *settings) isPrecautionRead(v *lb.Verdict) bool {
+	return v.PresumedQuiet && (!own.pinned(pinUndecided) || own.onlyPrecaution)
+}
+
 // dropPrecaution removes the pins that are only a precaution, because the primary connection is lost.
 func (own *settings) dropPrecaution() {
 	for _, u := range own.unclassified { // A newer catalog may show state in any of them.

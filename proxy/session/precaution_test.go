@@ -46,3 +46,33 @@ func TestLossDuringPrecaution(t *testing.T) {
 		}
 	}
 }
+
+// TestLossOfPresumedRead loses the primary during a read that has moved there because the catalog was outdated.
+func TestLossOfPresumedRead(t *testing.T) {
+	outdated := func(reported, asksLater bool) func(*lb.Verdict) {
+		return func(v *lb.Verdict) {
+			v.PresumedQuiet, v.Precaution, v.AsksLater = v.Quiet, !reported, asksLater
+			v.Read, v.Quiet, v.Unknown, v.Asks = false, false, true, true
+		}
+	}
+	for _, asksLater := range []bool{false, true} {
+		for name, tc := range map[string]struct {
+			sent, lost func(*lb.Verdict)
+			repeated   bool
+		}{
+			"still unconfirmed":     {outdated(false, asksLater), outdated(false, asksLater), true},
+			"loaded after DDL":      {outdated(true, asksLater), nil, true},
+			"not loaded after DDL":  {outdated(true, asksLater), outdated(true, asksLater), false},
+			"it has become a write": {outdated(false, asksLater), func(v *lb.Verdict) { v.Read, v.Quiet = false, false }, false},
+		} {
+			p := newSharing(t)
+			p.env.proof, p.env.adjust = 0, tc.sent
+			p.step([]string{"Q SELECT * FROM t"}, nil)
+			p.env.adjust = tc.lost
+			p.core.ServerClosed(Primary)
+			if got := p.core.phase == sessionOpen && p.core.exchange.replayPending(); got != tc.repeated {
+				t.Errorf("%s, AsksLater %t: the read is repeated = %t, want %t", name, asksLater, got, tc.repeated)
+			}
+		}
+	}
+}

@@ -496,5 +496,6 @@ func (l *replayBuffer) mayWriteNow(n *statements, m message) bool {
 		return false
 	}
 	m.verdict = n.verdictOn(sql)
-	return !n.repeatable(&m)
+	afterReportedDDL := m.verdict.PresumedQuiet && !m.verdict.Precaution
+	return afterReportedDDL || !n.repeatable(&m)
 }

@@ -144,6 +144,12 @@ func (x *exchange) movable() bool {
 	return !r.snapshot && !r.suspended && r.unexecuted == 0 && !x.replay.incomplete && !x.settings.pinned(pinIsolation)
 }
 
+// StaysOnStandby reports whether the session has a transaction on a standby that a move to the primary could make fail.
+func (c *Core) StaysOnStandby() bool {
+	r := c.exchange.standbyTx()
+	return c.HasTxOnStandby() && r.answered && (!c.exchange.movable() || r.usesTime)
+}
+
 // retimedTx describes a transaction that moved from a standby to the primary after a query had used now().
 // The transaction started later on the primary, so now() has changed and further statements that depend on
 // the time must fail (rule 3 above).
