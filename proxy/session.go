@@ -235,7 +235,7 @@ func (s *clientSession) noteState() {
 	switch {
 	case s.mu.core.Busy() != session.None:
 		s.state.store(stateActive)
-	case s.mu.core.RequestedSlot() == session.Primary, s.mu.core.Queued(), s.mu.suspension.input:
+	case s.mu.core.RequestedSlot() == session.Primary, s.mu.core.Queued(), s.holdsUnseenInput():
 		s.state.store(stateQueued)
 	case inTransaction, s.mu.core.OnPrimary(): // a pipeline without Sync is an open implicit transaction
 		s.state.store(stateInTransaction)

@@ -33,7 +33,7 @@ func (s *clientSession) CancelWaiting(ctx context.Context) (canceled bool) {
 		s.wakeAll()
 	})()
 	s.locked(func() {
-		for ctx.Err() == nil && !s.over() && !s.mu.core.Closed() && (s.mu.core.AwaitsServer() || s.mu.suspension.input && s.mu.core.Busy() == session.None || s.suspendsOutput()) {
+		for ctx.Err() == nil && !s.over() && !s.mu.core.Closed() && (s.mu.core.AwaitsServer() || s.holdsUnseenInput() && s.mu.core.Busy() == session.None || s.suspendsOutput()) {
 			switch {
 			case s.mu.core.Queued():
 				s.env.abandonVacancy()

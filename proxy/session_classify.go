@@ -16,9 +16,15 @@ func (e *sessionEnv) Recheck() { e.session.recheck() }
 // DefaultIsolation implements upstream.Reader.
 func (e *sessionEnv) DefaultIsolation() string { return e.session.client.defaultIsolation() }
 
+// StaysOnStandby implements upstream.Reader.
+func (e *sessionEnv) StaysOnStandby() bool {
+	core := e.session.mu.core
+	return core != nil && core.StaysOnStandby()
+}
+
 // Sharing returns the current schema version of the session's database, and whether its catalog is known to
 // be up to date.
-func (e *sessionEnv) Sharing() session.Sharing { return e.database.Sharing() }
+func (e *sessionEnv) Sharing() session.Sharing { return e.database.Sharing(e) }
 
 // CatalogChanged handles DDL from this session.
 func (e *sessionEnv) CatalogChanged(sql []byte) { e.database.CatalogChanged(sql) }

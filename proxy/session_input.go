@@ -32,6 +32,7 @@ type ioState struct {
 	yielded      bool
 	inputBlocked bool // true if the client's input must wait until noteProgress is called
 	vacuumHeld   bool // true while delayVacuum holds back the client's input
+	catalogHold  catalogHold
 	// startupBytesLeft is the number of unsent bytes of the startup response. They are excluded from the
 	// statistics on bytes sent.
 	startupBytesLeft int32
@@ -181,7 +182,8 @@ func (s *clientSession) readClient(l *eventLoop) (again bool) {
 func (s *clientSession) inputMustWait() bool {
 	// Stop reading also when too much output is queued for the client. Responses that pgproxy generates
 	// itself could otherwise grow that queue without bound.
-	s.io.inputBlocked = s.io.inputBlocked || s.mu.cancelling || s.io.vacuumHeld || s.addrDraining() || len(s.mu.client.queue) > maxQueued
+	held := s.io.vacuumHeld || s.io.catalogHold == catalogHeld
+	s.io.inputBlocked = s.io.inputBlocked || s.mu.cancelling || held || s.addrDraining() || len(s.mu.client.queue) > maxQueued
 	for _, sv := range s.mu.servers {
 		// Stop reading while a server has not accepted all earlier input.
 		s.io.inputBlocked = s.io.inputBlocked || sv != nil && sv.state >= writeBlocked
@@ -189,13 +191,18 @@ func (s *clientSession) inputMustWait() bool {
 	return s.io.inputBlocked
 }
 
+// holdsUnseenInput reports whether input that the core has not got yet waits for a lease or for the catalog.
+func (s *clientSession) holdsUnseenInput() bool {
+	return s.mu.suspension.input || s.io.catalogHold != catalogNotHeld
+}
+
 // feed passes the client's input to the session core, writes the resulting output, and saves any unconsumed
 // bytes.
 func (s *clientSession) feed(l *eventLoop, b []byte) {
 	s.env.setTime(l.Now())
 	s.enforceLease()
-	if s.awaitsLease() {
-		s.io.inputBlocked, s.mu.suspension.input = true, len(b) > 0
+	if lease := s.awaitsLease(); lease || s.awaitsCatalog(b) {
+		s.io.inputBlocked, s.mu.suspension.input = true, lease && len(b) > 0
 		s.client.sock.keepUnread(b)
 		s.noteState()
 		s.env.setTime(0)

@@ -26,6 +26,8 @@ type commitsSample struct {
 	turn  chan struct{} // held while the other fields are used
 	began time.Time
 	value string // empty if the query has failed
+	// answered is true if the primary has responded, with a value or an error.
+	answered bool
 }
 
 // UnchangedCatalog returns the last result of Catalog if it finds that no schema change that the primary committed before
@@ -40,7 +42,7 @@ func (c *Connector) UnchangedCatalog(ctx context.Context, database string, since
 	if k == nil || k.catalog == nil || time.Now().After(k.version.loadBy) {
 		return nil
 	}
-	switch c.primaryCommits(ctx, since) {
+	switch commits, _ := c.primaryCommits(ctx, since); commits {
 	case "":
 		return nil
 	case k.version.commits:
@@ -53,9 +55,15 @@ func (c *Connector) UnchangedCatalog(ctx context.Context, database string, since
 	return nil
 }
 
-// primaryCommits returns the result of a lb.CommitsQuery that began at since or later, or "" if the primary has not
-// responded within Patience.
-func (c *Connector) primaryCommits(ctx context.Context, since time.Time) string {
+// PrimaryResponds reports whether the primary responds within Patience to a query that began at since or later.
+func (c *Connector) PrimaryResponds(ctx context.Context, since time.Time) bool {
+	_, answered := c.primaryCommits(ctx, since)
+	return answered
+}
+
+// primaryCommits returns the result of a lb.CommitsQuery that began at since or later, or "" if that has failed. answered
+// is false if the primary has not responded within Patience.
+func (c *Connector) primaryCommits(ctx context.Context, since time.Time) (commits string, answered bool) {
 	ctx, cancel := context.WithTimeout(ctx, c.Patience)
 	defer cancel()
 	s := &c.catalogs.commits
@@ -63,22 +71,23 @@ func (c *Connector) primaryCommits(ctx context.Context, since time.Time) string 
 	case s.turn <- struct{}{}:
 		defer func() { <-s.turn }()
 	case <-ctx.Done():
-		return ""
+		return "", false
 	}
-	if !s.began.Before(since) {
-		return s.value
+	if s.answered && !s.began.Before(since) { // an unanswered query may have had only the rest of its caller's time
+		return s.value, s.answered
 	}
-	s.began, s.value = time.Now(), ""
+	s.began, s.value, s.answered = time.Now(), "", false
 	select {
 	case c.monitor.slots <- struct{}{}:
 		defer func() { <-c.monitor.slots }()
 	case <-ctx.Done():
-		return ""
+		return "", false
 	}
 	if primary := c.deps.State().UpPrimary(); primary != nil {
-		if rows, err := c.Ask(ctx, *primary, lb.CommitsQuery); err == nil { // the load that follows reports a lasting error
+		rows, err := c.Ask(ctx, *primary, lb.CommitsQuery)
+		if s.answered = !unanswered(err); err == nil { // the load that follows reports a lasting error
 			s.value = rows[0]
 		}
 	}
-	return s.value
+	return s.value, s.answered
 }

@@ -22,15 +22,17 @@ type Cache struct {
 	// Check returns the last result of Load if it can confirm, without a login to the database, that it has all DDL from
 	// before since. Otherwise it returns nil. If borrow is true, it may use a pooled connection. Calls for the same
 	// database overlap neither each other nor those of Load.
-	Check     func(ctx context.Context, database string, since time.Time, borrow bool) (*lb.Catalog, error)
+	Check func(ctx context.Context, database string, since time.Time, borrow bool) (*lb.Catalog, error)
+	// Ping reports whether the primary responds to a query that began at since or later. It returns within about a second.
+	Ping      func(ctx context.Context, since time.Time) bool
 	refresh   atomic.Int64  // balance.catalog_refresh, as a time.Duration
 	memory    atomic.Int64  // balance.catalog_memory, in bytes
 	expire    atomic.Bool   // the argument of the last Tick
 	grown     notify.Signal // set when a catalog has grown or the memory limit may have changed
 	log       *slog.Logger
 	requested notify.Signal // set when mu.requests has grown
-	// A periodic load needs one of periodicLoads before it may wait for one of loads.
-	loads, periodicLoads, checks places
+	// A periodic load needs one of periodicLoads before it may wait for one of loads. It exchanges both for one of slowLoads.
+	loads, periodicLoads, slowLoads, checks places
 	// Watch is called periodically while a database is in use. It reports whether a connection is listening
 	// for DDL in that database, or is about to. It does not block.
 	Watch func(*Entry) bool
@@ -43,8 +45,8 @@ type Cache struct {
 
 	mu struct {
 		sync.Mutex
-		entries  []*Entry // only ever appended to
-		requests []*Entry // databases whose refresh Run must start
+		entries  []*Entry                // only ever appended to
+		requests []func(context.Context) // refreshes and inquiries that Run must start
 	}
 }
 
@@ -57,6 +59,11 @@ type Schema struct {
 	// Round is the first round of WAL position sampling that began after this version was published. A standby
 	// that has replayed its position has all schema changes that the catalog has.
 	Round uint64
+	// Unconfirmed is true if the catalog is outdated although no DDL has been reported since it was loaded: it has expired
+	// or was dropped, or its database has been resting.
+	Unconfirmed bool
+	// Silent is true if the catalog stays unconfirmed while the primary does not respond.
+	Silent bool
 }
 
 // Trust says how certain it is that a cached catalog matches the database.
@@ -141,6 +148,7 @@ type Entry struct {
 		listening   uint64              // ID of the connection that listens for DDL; 0 if there is none
 		gapUntil    time.Time           // time until which a lost DDL listener is expected to be replaced
 		waiters     map[Waiter]struct{} // sessions to recheck after the next load attempt
+		inquiry     inquiry
 	}
 
 	// The queued flag acts as a lock for failures: only the goroutine that handles the queued load may use it.
@@ -175,6 +183,7 @@ func NewCache(cfg lb.Config, load func(context.Context, string) (*lb.Catalog, bo
 	c.grown, c.Mark = notify.NewSignal(), func() uint64 { return 0 }
 	c.Check = func(context.Context, string, time.Time, bool) (*lb.Catalog, error) { return nil, nil }
 	c.loads, c.periodicLoads, c.checks = make(places, maxCatalogLoads), make(places, maxCatalogLoads-1), make(places, maxChecks)
+	c.Ping, c.slowLoads = func(context.Context, time.Time) bool { return true }, make(places, maxSlowLoads)
 	c.Configure(cfg)
 	return c
 }
@@ -296,9 +305,20 @@ func (d *Entry) RequestLoad() {
 	if d.state.Load() != awake || d.queued.Load() || d.queued.Swap(true) {
 		return
 	}
-	c := d.cache
+	// The d.queued flag ensures that each database has at most one load pending or running.
+	d.cache.start(func(ctx context.Context) {
+		if d.awaitLoadInterval(ctx) {
+			(&refresh{Entry: d}).run(ctx)
+			// Waking the sessions may write to their clients, so run has released its places first.
+			d.recheckWaiters()
+		}
+	})
+}
+
+// start makes Run call work in a goroutine of its own.
+func (c *Cache) start(work func(context.Context)) {
 	c.mu.Lock()
-	c.mu.requests = append(c.mu.requests, d)
+	c.mu.requests = append(c.mu.requests, work)
 	c.mu.Unlock()
 	c.requested.Set()
 }
@@ -306,14 +326,27 @@ func (d *Entry) RequestLoad() {
 // publish makes s the current schema and assigns it the next version. d.mu must be held.
 func (d *Entry) publish(s Schema) {
 	s.Version, s.Round = d.current.Load().Version+1, d.cache.Mark()+1
+	s.Unconfirmed = d.unconfirmed(s.Trust)
+	d.mu.inquiry.silent = d.mu.inquiry.silent && s.Unconfirmed
+	s.Silent = d.mu.inquiry.silent
 	d.current.Store(&s)
+	if !s.Unconfirmed {
+		d.mu.inquiry.endWait()
+	}
 }
+
+// unconfirmed returns Schema.Unconfirmed for a catalog with the given trust level. d.mu must be held.
+func (d *Entry) unconfirmed(t Trust) bool { return t.Outdated() && d.mu.lastDDL <= d.mu.installed }
 
 // Replace publishes a catalog that did not come from a server. Tests use it to control what sessions see.
 func (d *Entry) Replace(cat *lb.Catalog, t Trust) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.confirmed.Store(monotonic.Now())
+	if d.mu.installed = d.mu.changes; t > TrustExpired {
+		d.mu.changes++
+		d.mu.lastDDL = d.mu.changes
+	}
 	d.publish(Schema{Catalog: cat, Trust: t})
 }
 
@@ -322,8 +355,8 @@ func (d *Entry) Replace(cat *lb.Catalog, t Trust) {
 // may have left session state on its connection.
 func (d *Entry) Invalidate(newSettings bool) {
 	d.mu.Lock()
+	d.mu.lastDDL = d.mu.changes + 1
 	d.outdate(newSettings)
-	d.mu.lastDDL = d.mu.changes
 	d.mu.Unlock()
 	d.hurry.Set()
 	d.wake()
@@ -410,15 +443,8 @@ func (c *Cache) Run(ctx context.Context) {
 		requests := c.mu.requests
 		c.mu.requests = nil
 		c.mu.Unlock()
-		for _, d := range requests {
-			// The d.queued flag ensures that each database has at most one load pending or running.
-			wg.Go(func() {
-				if d.awaitLoadInterval(ctx) {
-					(&refresh{Entry: d}).run(ctx)
-					// Waking the sessions may write to their clients, so run has released its places first.
-					d.recheckWaiters()
-				}
-			})
+		for _, work := range requests {
+			wg.Go(func() { work(ctx) })
 		}
 	}
 }

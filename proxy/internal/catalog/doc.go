@@ -9,6 +9,6 @@
 //
 // # Goroutines
 //
-//	Cache.Run    loads catalogs, with one goroutine per pending load, and evicts unused ones
+//	Cache.Run    loads catalogs, with one goroutine per pending load or inquiry (inquiry.go), and evicts unused ones
 //	Watch.Run    listens for DDL, with one goroutine and one connection per database in use
 package catalog

@@ -22,7 +22,7 @@ const (
 )
 
 // resumeWait is how long a new session waits for the catalog of a resting database. After that time, the
-// session starts with the outdated catalog, as after DDL, and reads from the primary until the load is done.
+// session starts with the unconfirmed catalog (inquiry.go).
 const resumeWait = 250 * time.Millisecond
 
 // presence counts sessions, and records when the last one came or left.
@@ -94,12 +94,9 @@ func (d *Entry) wake() {
 
 // awaitResume wakes a resting database and waits for its catalog, for at most resumeWait.
 func (d *Entry) awaitResume(ctx context.Context, resumed <-chan struct{}) {
+	d.Inquire() // so that this wait counts toward that of the first statement
 	d.wake()
-	select {
-	case <-resumed:
-	case <-time.After(resumeWait):
-	case <-ctx.Done():
-	}
+	await(ctx, resumed, resumeWait)
 }
 
 // finishResume releases the sessions in awaitResume after an attempt to load the catalog.

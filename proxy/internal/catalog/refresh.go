@@ -3,6 +3,7 @@ package catalog
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/pgproxy/pgproxy/lb"
@@ -16,6 +17,7 @@ import (
 //  2. If no connection listens for DDL, a catalog that has been used since its last refresh is refreshed before it reaches maxAge.
 //  3. A catalog that reaches maxAge anyway gets TrustExpired, because it was not used or because its refresh is late.
 //  4. A refresh is urgent after DDL, or if a session waits for it. The others have only one of the places for loads.
+//  5. A load that takes longer than slowLoad, for example because it waits for a lock, no longer counts against these places.
 const (
 	// TickInterval is how often Cache.Tick must be called.
 	TickInterval = 500 * time.Millisecond
@@ -27,6 +29,8 @@ const (
 	sharedCheckAge = 100 * time.Millisecond
 	// maxCatalogLoads and maxChecks limit the concurrent loads, and the concurrent checks that are not urgent.
 	maxCatalogLoads, maxChecks = 2, 4
+	// Rule 5 applies to at most maxSlowLoads loads at a time.
+	slowLoad, maxSlowLoads = time.Second, 4
 	// A check that is not urgent is tried busyAttempts times after ErrBusy, with busyPause in between.
 	busyAttempts, busyPause = 4, 50 * time.Millisecond
 )
@@ -151,14 +155,39 @@ func (r *refresh) run(ctx context.Context) {
 			return
 		}
 	}
+	held := []places{r.cache.loads}
 	if r.acquire(ctx, r.cache.periodicLoads) {
-		defer r.cache.periodicLoads.release()
+		held = append(held, r.cache.periodicLoads)
 	}
 	select {
 	case r.cache.loads <- struct{}{}:
-		defer r.cache.loads.release()
-		r.load(ctx)
-	case <-ctx.Done():
+	case <-ctx.Done(): // Run is ending, so the places no longer matter
+		return
+	}
+	loading, done := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() { r.cache.holdPlaces(loading, held) })
+	r.load(ctx)
+	done()
+	wg.Wait()
+}
+
+// holdPlaces releases the places of a load when ctx is canceled, or earlier by rule 5.
+func (c *Cache) holdPlaces(ctx context.Context, held []places) {
+	slow := false
+	if await(ctx, nil, slowLoad); ctx.Err() == nil {
+		select {
+		case c.slowLoads <- struct{}{}:
+			slow = true
+		case <-ctx.Done():
+		}
+	}
+	for _, p := range held {
+		p.release()
+	}
+	if slow {
+		<-ctx.Done()
+		c.slowLoads.release()
 	}
 }
 
@@ -239,7 +268,8 @@ func (r *refresh) install(cat *lb.Catalog, behind bool) bool {
 	d.mu.installed = changes
 	d.confirmed.Store(r.asOf)
 	old := *d.current.Load()
-	now := Schema{Catalog: cat, Version: old.Version, Round: old.Round, Trust: d.unprovenTrust()}
+	now := old
+	now.Catalog, now.Trust = cat, d.unprovenTrust()
 	switch {
 	case d.mu.newSettings > changes || d.state.Load() != awake:
 		now.Trust = TrustNewSettings
@@ -248,7 +278,7 @@ func (r *refresh) install(cat *lb.Catalog, behind bool) bool {
 	case !behind && listening != 0 && listening == d.mu.listening:
 		now.Trust, d.mu.gapUntil = TrustProven, time.Time{}
 	}
-	if now != old {
+	if now.Unconfirmed = d.unconfirmed(now.Trust); now != old {
 		d.publish(now)
 	}
 	if cat.Size() > old.Catalog.Size() {

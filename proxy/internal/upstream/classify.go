@@ -17,6 +17,8 @@ type Reader interface {
 	catalog.Waiter
 	// DefaultIsolation returns the session's default_transaction_isolation in lower case, or "" if it sets none.
 	DefaultIsolation() string
+	// StaysOnStandby reports whether the session has a transaction that would fail if it had to leave its standby.
+	StaysOnStandby() bool
 }
 
 // Classify analyzes a query string to decide where it may run and what state it leaves. It makes the
@@ -45,9 +47,11 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 		w := *v
 		clearGuarantees(&w, known.Trust)
 		return &w
-	case v.Evaluates && known.Trust >= catalog.TrustListenerLost:
+	case v.Evaluates && known.Trust >= catalog.TrustListenerLost && !cachedCatalogDecides(v, known, by):
 		w := notRead(v, routing.Catalog, "the catalog is being read again")
-		w.Precaution = known.Trust <= catalog.TrustExpired && !v.Asks && v.Effects&lb.EffectMayChangeState == 0
+		unreported := known.Trust <= catalog.TrustExpired || known.Unconfirmed && v.Quiet
+		w.Precaution = unreported && !v.Asks && v.Effects&lb.EffectMayChangeState == 0
+		w.PresumedQuiet, w.Inner = v.Quiet, v.Inner && !known.Trust.Outdated()
 		w.Unknown = true
 		w.Asks, w.OnlySettings = true, false
 		w.AskedSettings = slices.Concat(v.AskedSettings, known.Catalog.ChangedSettings())
@@ -72,6 +76,13 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 	return v
 }
 
+// cachedCatalogDecides reports whether a statement may use a standby although the catalog is outdated, because a move to
+// the primary would hang or fail. A standby refuses the statement if it has become a write.
+func cachedCatalogDecides(v *lb.Verdict, known *catalog.Schema, by Reader) bool {
+	standbyCanRun := v.Read || v.Inner || v.Setter || v.Conditions != nil
+	return standbyCanRun && (known.Silent || known.Trust.Outdated() && by.StaysOnStandby())
+}
+
 // ClassifyBy returns the classifier's own verdict under the given schema, however stale that may be.
 func (d *Database) ClassifyBy(known *catalog.Schema, sql []byte, settings lb.LexSettings) *lb.Verdict {
 	buf, _ := scratches.Get().(*scratch)
@@ -89,14 +100,17 @@ func (d *Database) DenyOnStandby(sql []byte, settings lb.LexSettings, now int64)
 
 // Sharing returns the current schema version of the database, and whether its catalog is known to
 // be up to date.
-func (d *Database) Sharing() session.Sharing {
+func (d *Database) Sharing(by Reader) session.Sharing {
 	// The version includes a counter that changes when a statement is barred from standbys or allowed again,
 	// so that prepared statements are then reclassified.
 	denials := d.cluster.denials.Load()
 	known := d.Catalog.Use()
 	s := session.Sharing{Schema: known.Version + denials, Traits: known.Catalog.Traits()}
-	if known.Trust == catalog.TrustProven {
+	switch {
+	case known.Trust == catalog.TrustProven:
 		s.Proof = known.Version
+	case known.Trust.Outdated() && by.StaysOnStandby():
+		s.Schema = ^s.Schema // the verdicts differ from those outside the transaction
 	}
 	return s
 }

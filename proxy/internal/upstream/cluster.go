@@ -189,7 +189,7 @@ func New(s *Settings, deps Deps) (*Cluster, error) {
 	c.writes = consistency.NewWriteTracker(func() uint64 { return c.Sampler.Mark() })
 	c.Visibility = consistency.NewVisibilityChecker(c.State, c.Connector, deps.CommittingPIDs)
 	c.Catalogs = catalog.NewCache(s.Balance, c.Connector.Catalog, deps.Log)
-	c.Catalogs.OnForget, c.Catalogs.Check = c.Connector.ForgetCatalog, c.checkCatalog
+	c.Catalogs.OnForget, c.Catalogs.Check, c.Catalogs.Ping = c.Connector.ForgetCatalog, c.checkCatalog, c.Connector.PrimaryResponds
 	if c.Sampler != nil { // a Server that sends no reads to standbys needs none
 		c.Catalogs.Mark = c.Sampler.Mark
 	}
