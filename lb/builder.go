@@ -24,7 +24,7 @@ type graphBuilder struct {
 }
 
 // buildGraph creates the nodes for all objects and connects each object with the objects that it refers to.
-func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object]bool) *graphBuilder {
+func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object]bool, encoding string) *graphBuilder {
 	b := &graphBuilder{
 		graph: &graph{
 			userFunctions: make(map[string][]int32), triggers: make(map[string][]int32), procs: make(map[string][]int32),
@@ -61,6 +61,7 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 			b.declareOverload(o)
 		}
 	}
+	b.spellings = newSpellings(b.graph, encoding)
 	for _, o := range objects {
 		b.connect(o)
 	}
@@ -431,6 +432,7 @@ func (b *graphBuilder) connectForeignKey(o *object) {
 // addUses connects node n to the code that it runs. u is the result of analyzing that code. Its facts are
 // added to n, along with edges to all objects that it refers to.
 func (b *graphBuilder) addUses(n int32, u *uses, why string) {
+	u, _ = b.spellings.respell(u, "")
 	for _, read := range u.settingsRead {
 		b.addSettingRead(n, read, why)
 	}

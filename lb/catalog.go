@@ -86,10 +86,10 @@ func (c *Catalog) overloads(name string) (ok bool) {
 }
 
 // newCatalog builds a catalog from the built-in functions and the user-defined objects.
-func newCatalog(id [16]byte, builtins *builtinFunctions, objects []*object) *Catalog {
+func newCatalog(id [16]byte, builtins *builtinFunctions, objects []*object, encoding string) *Catalog {
 	objects = withExtensions(objects)
 	typed := pathDependentFunctions(objects)
-	b := buildGraph(builtins, objects, typed)
+	b := buildGraph(builtins, objects, typed, encoding)
 	c := &Catalog{id: id, functions: make(map[string]function), closure: b.graph}
 	for _, o := range objects {
 		if o.kind != objectFunction || o.routine != routineFunction || o.guarded() {

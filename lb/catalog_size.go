@@ -40,5 +40,5 @@ func estimateSize(g *graph, objects []*object) int {
 	for _, names := range []map[string][]int32{g.userFunctions, g.triggers, g.procs, g.relations, g.types, g.attributes} {
 		size += nameOverhead * len(names)
 	}
-	return size
+	return size + 2*nameOverhead*len(g.spellings.byLetters)
 }

@@ -67,7 +67,7 @@ func (c *Classifier) declaredSessionNeutral(name string) bool {
 // classified query string, which Classifier.Denied reads. Only one goroutine may use it at a time. The zero
 // value is ready to use.
 type Scratch struct {
-	key         []byte // cache key: the fingerprint, its flags byte and the catalog ID
+	key         []byte // cache key: the fingerprint, its flags byte, the catalog ID and the client's encoding
 	fingerprint int    // length of the fingerprint in key, including the flags byte
 }
 
@@ -87,7 +87,8 @@ func (s *Scratch) fill(cat *Catalog, settings LexSettings, sql []byte) {
 	if cat == nil {
 		s.key = append(s.key, noCatalog[:]...)
 	} else {
-		s.key = append(s.key, cat.id[:]...)
+		s.key = append(append(s.key, cat.id[:]...), settings.Encoding...)
+		s.key = append(s.key, byte(len(settings.Encoding)))
 	}
 }
 
@@ -100,9 +101,9 @@ func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, sc
 	e := c.cache.get(hash, scratch.key)
 	if e == nil {
 		fingerprint := scratch.key[:scratch.fingerprint]
-		v := c.verdict(cat, fingerprint)
+		v := c.verdict(cat, settings.Encoding, fingerprint)
 		v.Summary = summarize(fingerprint)
-		c.addConditions(&v, cat, fingerprint)
+		c.addConditions(&v, cat, settings.Encoding, fingerprint)
 		e = newEntry(hash, scratch.key, v)
 		c.cache.put(e)
 	}
@@ -124,13 +125,13 @@ const trackedStateEffects = EffectPrepare | EffectDeallocate | EffectSet | Effec
 
 // verdict classifies all statements of a query string and combines the results. fingerprint is the tokenized
 // query string, followed by one byte of flags.
-func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
-	return c.verdictAssuming(cat, fingerprint, false)
+func (c *Classifier) verdict(cat *Catalog, encoding string, fingerprint []byte) Verdict {
+	return c.verdictAssuming(cat, encoding, fingerprint, false)
 }
 
 // verdictAssuming implements verdict. If sameSettings is true, it assumes that current_setting returns the same values on
 // every server (custom_settings.go).
-func (c *Classifier) verdictAssuming(cat *Catalog, fingerprint []byte, sameSettings bool) Verdict {
+func (c *Classifier) verdictAssuming(cat *Catalog, encoding string, fingerprint []byte, sameSettings bool) Verdict {
 	flags := fingerprint[len(fingerprint)-1]
 	fingerprint = fingerprint[:len(fingerprint)-1]
 	b := newBudget(len(fingerprint))
@@ -152,7 +153,7 @@ func (c *Classifier) verdictAssuming(cat *Catalog, fingerprint []byte, sameSetti
 		if b.exceeded = b.exceeded || b.visits < 0; b.exceeded {
 			break
 		}
-		p := classification{c: c, cat: cat, budget: b, standbyHint: v.Hint == ToStandby, sameSettings: sameSettings}
+		p := classification{c: c, cat: cat, encoding: encoding, budget: b, standbyHint: v.Hint == ToStandby, sameSettings: sameSettings}
 		p.statement(st)
 		b.visits -= len(p.proof.settings)
 		v.ReadWriteDefault = v.ReadWriteDefault || st.setsReadWriteDefault()
@@ -256,6 +257,7 @@ func (v *Verdict) deny(reason routing.Reason, why string) {
 type classification struct {
 	c            *Classifier
 	cat          *Catalog
+	encoding     string // see LexSettings.Encoding
 	budget       *budget
 	nested       bool // true for the statement inside EXPLAIN or PREPARE
 	standbyHint  bool // true if the query string has the comment hint pgproxy:standby

@@ -34,12 +34,12 @@ type Conditions struct {
 }
 
 // addConditions sets v.Conditions if only current_setting keeps the query from being a read.
-func (c *Classifier) addConditions(v *Verdict, cat *Catalog, fingerprint []byte) {
+func (c *Classifier) addConditions(v *Verdict, cat *Catalog, encoding string, fingerprint []byte) {
 	inText := bytes.Contains(fingerprint, []byte(currentSetting))
 	if v.Read || !v.Quiet || cat == nil || !inText && len(v.settingsRead) == 0 {
 		return
 	}
-	met := c.verdictAssuming(cat, fingerprint, true)
+	met := c.verdictAssuming(cat, encoding, fingerprint, true)
 	if !met.Read {
 		return
 	}

@@ -63,6 +63,7 @@ type graph struct {
 	anyType   int32
 	overloads map[string][]int32 // see selectedOverloads
 	lookups   map[string]bool    // names of the functions that read spatial_ref_sys (spatial.go)
+	spellings spellings
 }
 
 // at returns node number n. Negative numbers refer to built-in functions.
@@ -245,8 +246,8 @@ func (g *graph) startNodes(u *uses) (nodes []int32, f facts) {
 			// reads while there is no primary.
 			f |= factUnproven | factReadsAny | factWritesAny
 			nodes = append(nodes, g.anyType)
-			if !ascii(name) { // the catalog may hold the name in a different encoding
-				f |= factEscapesReadOnly
+			if !ascii(name) { // the server may spell the name in a way that spelling.go does not foresee
+				f |= factsAnyTable
 			}
 		}
 	}

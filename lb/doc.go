@@ -59,7 +59,7 @@
 // Dynamic SQL in PL/pgSQL is analyzed with placeholders for the parts that are computed at run time. A
 // placeholder is assumed to stand for a value or a name, and not for a statement or a function call.
 //
-// Names are compared without their schemas, and tables are identified by a hash of their name. A verdict may
+// Non-ASCII names are compared across encodings (spelling.go). Names are compared without their schemas, and tables are identified by a hash of their name. A verdict may
 // therefore overestimate what a statement does. If search_path resolves a name to a temporary object, the
 // name is still treated as the permanent object in the catalog.
 //

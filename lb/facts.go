@@ -127,6 +127,7 @@ type uses struct {
 	// qualified lists the calls (as schema.name) and operators that name a schema other than pg_catalog.
 	qualified      []string
 	namesArguments bool // a call may use named notation
+	truncated      bool // a non-ASCII name was longer than 63 bytes, which it need not be in the database's encoding
 	derivesTables  bool // a FROM list has a subquery, function or common table expression
 
 	// The following fields hold OIDs found in a stored expression tree.
@@ -165,6 +166,7 @@ func (u *uses) union(o *uses) {
 	u.settingsRead = append(u.settingsRead, o.settingsRead...)
 	u.modifies = u.modifies || o.modifies
 	u.namesArguments = u.namesArguments || o.namesArguments
+	u.truncated = u.truncated || o.truncated
 	u.derivesTables = u.derivesTables || o.derivesTables
 	from := o.lists()
 	for i, l := range u.lists() {

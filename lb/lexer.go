@@ -48,6 +48,8 @@ type LexSettings struct {
 	// false for SJIS, BIG5, GBK, GB18030, UHC, JOHAB and SHIFT_JIS_2004. If it is false, no statement is
 	// classified as a read.
 	SafeEncoding bool
+	// Encoding is client_encoding as the server reports it. If it is "", the database's encoding is assumed.
+	Encoding string
 }
 
 // These are the character classes of scan.l.

@@ -47,6 +47,7 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 			u.facts |= factAsks | factPins | factUnproven
 		}
 		u.names = append(u.names, t.name())
+		u.truncated = u.truncated || len(t.text) > maxName && !ascii(t.text)
 		if procedural || mayBeTypeName(ts, i) {
 			u.typeNames = append(u.typeNames, t.name())
 		}

@@ -55,15 +55,15 @@ const manyNames = 256
 // case it omits the session effects of the built-in functions in u, because the token scan has already
 // recorded them.
 func (p *classification) follow(u *uses, direct bool) proof {
-	out := proof{facts: u.facts, settings: u.settings}
 	if p.cat == nil {
-		out.facts |= factsUnknown
-		return out
+		return proof{facts: u.facts | factsUnknown, settings: u.settings}
 	}
 	g := p.cat.closure
 	if len(u.names) > manyNames {
 		u.compact()
 	}
+	u, work := g.spellings.respell(u, p.encoding)
+	out := proof{facts: u.facts, settings: u.settings}
 	nodes, f := g.startNodes(u)
 	out.facts |= f
 	out.missing = f&factReadsAny != 0
@@ -93,8 +93,8 @@ func (p *classification) follow(u *uses, direct bool) proof {
 			}
 		}
 	}
-	found := g.follow(nodes, p.c.override)
-	p.budget.visits -= found.visits + len(g.operators)
+	found := g.follow(nodes, g.spellings.overrides(p.c))
+	p.budget.visits -= found.visits + len(g.operators) + work
 	out.facts |= found.facts
 	out.why = found.why
 	out.settings = append(out.settings, found.settings...)

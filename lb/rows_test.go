@@ -102,7 +102,7 @@ func catalogOfRows(functions []functionRow, relations []relationRow) *Catalog {
 			own = append(own, o)
 		}
 	}
-	return newCatalog(identity(functions, relations), newBuiltinFunctions([16]byte{}, builtins), own)
+	return newCatalog(identity(functions, relations), newBuiltinFunctions([16]byte{}, builtins), own, encodingUTF8)
 }
 
 // identity returns a digest of the rows that does not depend on their order.

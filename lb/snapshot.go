@@ -22,6 +22,8 @@ type Snapshot struct {
 	// Server and the same row versions of the built-in functions have identical built-in functions, which are
 	// therefore transferred only once.
 	Server string
+	// Encoding is the database's server_encoding, in which the rows must be. The default is UTF8.
+	Encoding string
 
 	// rows holds the cached catalog rows. Those of the built-in functions are removed once they have moved to
 	// the shared copy in builtins.
@@ -182,7 +184,8 @@ func (s *Snapshot) Catalog() *Catalog {
 		s.separateBuiltins()
 	}
 	keys := sortedKeys(s.rows)
-	id := contentID(s.builtins.id, s.rows, keys)
+	encoding := cmp.Or(s.Encoding, encodingUTF8)
+	id := contentID(digest(rowKey{}, 0, encoding, nil, []string{string(s.builtins.id[:])}), s.rows, keys)
 	versions := slices.Clone(id[:])
 	for _, k := range keys {
 		versions = binary.BigEndian.AppendUint32(versions, s.rows[k].version)
@@ -196,7 +199,7 @@ func (s *Snapshot) Catalog() *Catalog {
 		}
 	} else {
 		s.last = s.Builtins.catalogs.share([16]byte(sum[:16]), func() *loadedCatalog {
-			return &loadedCatalog{rows: s.rows, catalog: newCatalog(id, s.builtins, objectsOf(s.rows, keys))}
+			return &loadedCatalog{rows: s.rows, catalog: newCatalog(id, s.builtins, objectsOf(s.rows, keys), encoding)}
 		})
 	}
 	s.rows = s.last.rows

@@ -205,7 +205,7 @@ func (p *classification) prepare(st statement) {
 	if !st.at(i).is("as") || i+1 >= len(st) {
 		return
 	}
-	inner := classification{c: p.c, cat: p.cat, budget: p.budget, nested: true, standbyHint: p.standbyHint, parameters: types}
+	inner := classification{c: p.c, cat: p.cat, encoding: p.encoding, budget: p.budget, nested: true, standbyHint: p.standbyHint, parameters: types}
 	inner.statement(st.part(i+1, len(st)))
 	p.inner, p.unknown, p.evaluates = inner.read, inner.unknown, inner.evaluates
 	p.innerQuiet = inner.quiet
@@ -231,7 +231,7 @@ func (p *classification) execute(st statement) {
 		p.innerQuiet = p.inner
 		return
 	}
-	inner := classification{c: p.c, cat: p.cat, budget: p.budget, standbyHint: p.standbyHint}
+	inner := classification{c: p.c, cat: p.cat, encoding: p.encoding, budget: p.budget, standbyHint: p.standbyHint}
 	inner.query(st.part(2, len(st)))
 	p.inner, p.unknown, p.evaluates = inner.read, inner.unknown, inner.evaluates
 	p.innerQuiet = inner.quiet
@@ -278,7 +278,7 @@ func (p *classification) explain(st statement) {
 	if i >= len(st) {
 		return
 	}
-	inner := classification{c: p.c, cat: p.cat, budget: p.budget, nested: true, standbyHint: p.standbyHint}
+	inner := classification{c: p.c, cat: p.cat, encoding: p.encoding, budget: p.budget, nested: true, standbyHint: p.standbyHint}
 	inner.statement(st.part(i, len(st)))
 	p.unknown, p.evaluates = inner.unknown, inner.evaluates
 	p.effects |= inner.effects & (nestedEffects | EffectExecute)

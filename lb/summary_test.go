@@ -27,7 +27,7 @@ func TestSummaryHasNoConstant(t *testing.T) {
 	places := []string{`SELECT %`, `ALTER ROLE a PASSWORD %`, `DO %`, `DO $o$ BEGIN PERFORM %; END $o$`, `SET a.b = %; SELECT f(%, %)`, `COPY t FROM PROGRAM %`}
 	for _, value := range values {
 		for _, place := range places {
-			for _, settings := range []LexSettings{{true, true}, {false, true}, {true, false}, {false, false}} {
+			for _, settings := range []LexSettings{{true, true, ""}, {false, true, ""}, {true, false, ""}, {false, false, ""}} {
 				sql := strings.ReplaceAll(place, "%", value)
 				if got := summarize(appendFingerprint(nil, settings, []byte(sql))); strings.Contains(got, "secret") || strings.Contains(got, "4711") {
 					t.Errorf("%q with %+v: %q", sql, settings, got)

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"slices"
 	"time"
+	"unique"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/lb"
@@ -126,7 +127,7 @@ func (e *sessionEnv) ParameterStatus(slot session.Slot, name, value []byte, own 
 	case "standard_conforming_strings":
 		e.settings.StandardConformingStrings = string(value) == "on"
 	case "client_encoding":
-		e.settings.SafeEncoding = safeEncoding(value)
+		e.settings.SafeEncoding, e.settings.Encoding = safeEncoding(value), unique.Make(string(value)).Value()
 	}
 }
 

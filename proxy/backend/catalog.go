@@ -87,6 +87,7 @@ func (r *catalogCache) reload(ctx context.Context, conn *pgx.Conn, k *cachedCata
 		to := conn.Config()
 		k.server, k.snapshot = server, lb.Snapshot{Builtins: r.builtins, Server: fmt.Sprintf("%s %d %s", to.Host, to.Port, run)}
 	}
+	k.snapshot.Encoding = conn.PgConn().ParameterStatus("server_encoding")
 	// Prepare the queries outside the transaction. Parsing them fills the caches of the new server process, which
 	// takes longer than running them.
 	for _, sql := range []string{lb.ListQuery, lb.VersionQuery} {
@@ -112,7 +113,9 @@ func (r *catalogCache) reload(ctx context.Context, conn *pgx.Conn, k *cachedCata
 // transaction, so that the rows are consistent with each other and with k.version, which it sets.
 func (k *cachedCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte][]lb.Row, error) {
 	// The planner overestimates the subqueries, and compiling them would take longer than running them.
-	tx, err := conn.BeginTx(ctx, pgx.TxOptions{BeginQuery: "begin isolation level repeatable read read only; set local jit = off"})
+	// SQL_ASCII switches off the conversion that a default for client_encoding would cause.
+	const begin = "begin isolation level repeatable read read only; set local jit = off; set local client_encoding = 'SQL_ASCII'"
+	tx, err := conn.BeginTx(ctx, pgx.TxOptions{BeginQuery: begin})
 	if err != nil {
 		return nil, fmt.Errorf("begin: %w", err)
 	}
