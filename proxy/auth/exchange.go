@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"unicode/utf8"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -82,6 +83,13 @@ func (x *Exchange) Start(ctx context.Context) Step {
 	}
 	if x.Rule.ClientCert != ClientCertNone && x.conn.ClientCert == nil {
 		return Step{Fail: &Error{Code: pgerrcode.InvalidAuthorizationSpecification, Message: "connection requires a valid client certificate", Routine: "ClientAuthentication", Log: x.Rule.matched()}}
+	}
+	if !utf8.ValidString(x.conn.User) {
+		return Step{Fail: &Error{
+			Code:    pgerrcode.InvalidAuthorizationSpecification,
+			Message: fmt.Sprintf("pgproxy: cannot look up role %+q: its name is not valid UTF-8", x.conn.User),
+			Hint:    "Rename the role to an ASCII or UTF-8 name, or connect to the server directly.",
+		}}
 	}
 	switch x.Rule.Method {
 	case MethodTrust, MethodCert:

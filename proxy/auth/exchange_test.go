@@ -542,3 +542,15 @@ func FuzzExchange(f *testing.F) {
 		}
 	})
 }
+
+// TestRoleNameMustBeUTF8 checks that the error for such a role does not blame its password.
+func TestRoleNameMustBeUTF8(t *testing.T) {
+	a, err := NewAuthenticator(AuthenticatorConfig{Store: NewStore(StoreConfig{})})
+	if err != nil {
+		t.Fatal(err)
+	}
+	step := a.Prepare(ConnInfo{Local: true, User: "jos\xe9", Database: "old"}).Start(t.Context())
+	if want := `pgproxy: cannot look up role "jos\xe9": its name is not valid UTF-8`; step.Fail == nil || step.Fail.Message != want {
+		t.Errorf("the login fails with %v, want %s", step.Fail, want)
+	}
+}

@@ -297,7 +297,7 @@ func TestLDAPLogin(t *testing.T) {
 		{"alice", "guess", "28000", `LDAP authentication failed for user "alice"`},
 		{"alice", "", "28P01", "empty password returned by client"},
 		{"carol", "secret", "28000", `role "carol" does not exist`},
-		{"al\xffice", "secret", "28000", "LDAP authentication failed for user \"al\xffice\""},
+		{"al\x00ice", "secret", "28000", "LDAP authentication failed for user \"al\x00ice\""},
 	} {
 		fail := login(test.user, test.password).Fail
 		if fail == nil || fail.Code != test.code || fail.Message != test.message {
