@@ -91,7 +91,7 @@ func TestConsoleAnswers(t *testing.T) {
 	if err := conn.Ping(t.Context()); err != nil {
 		t.Errorf("ping: %v", err)
 	}
-	for sql, want := range map[string]string{"PAUSE": "pgproxy pause", "kill_client 5;": "pgproxy kill", "SET pool_mode = 'session'": "pgproxy.yaml", "SELECT 1": "no command"} {
+	for sql, want := range map[string]string{"PAUSE": "pgproxy pause", "kill_client 5;": "pgproxy kill", "SET pool_mode = 'session'": "pgproxy.yaml", "SELECT 1": `no command "SELECT 1" (SQLSTATE 08P01)`} {
 		if _, err := conn.Exec(t.Context(), sql); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", sql, err, want)
 		}

@@ -71,8 +71,9 @@ func parse(sql string) (command, *pgwire.Error) {
 			return command{}, refuse(first, ours)
 		}
 	}
+	// PgBouncer uses this SQLSTATE, and pgcli recognizes a console by it.
 	return command{}, &pgwire.Error{
-		Code: pgerrcode.SyntaxError, Message: fmt.Sprintf("pgproxy: PgBouncer's console has no command %q", sql[:min(len(sql), 100)]),
+		Code: pgerrcode.ProtocolViolation, Message: fmt.Sprintf("pgproxy: PgBouncer's console has no command %q", sql[:min(len(sql), 100)]),
 		Hint: "SHOW HELP lists the commands. For SQL connect to another database.",
 	}
 }
