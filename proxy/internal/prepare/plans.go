@@ -18,12 +18,14 @@ import (
 //     have had values that are slow under any plan, such as the ID of a large tenant.
 //  3. A trial times pairs of reads, one read at a time and in random order: one prepared and one as sent. The much
 //     slower side loses. Other reads run as sent, except the first five on a connection.
-//  4. A loss as sent clears the statement's losses and fallbacks. That loss, or 20 draws in a row, ends the trial, and no
-//     other trial starts for 10 s.
+//  4. A loss as sent cancels two losses as a prepared statement. If none is left, it clears the statement's fallbacks and
+//     ends the trial. So do 20 draws in a row, except that they clear nothing.
 //  5. After six losses as a prepared statement, the statement falls back: it runs as sent for 1, 8, 64 and then always
 //     512 minutes. A new trial follows each fallback.
+//  6. For 10 s after a trial, the reads of rule 2 start another only if there are three, and if their number or their total
+//     duration is more than twice that of the previous such pause. Lasting noise therefore causes few trials.
 //
-// Overload and uneven parameters slow both sides alike, so they cause a fallback in at most one of 64 trials.
+// Overload and uneven parameters slow both sides alike, so they cause a fallback in at most one of 40 trials.
 const (
 	slowerFactor = 4
 	slowerMargin = 2 * time.Millisecond
@@ -32,8 +34,11 @@ const (
 
 	maxDraws   = 20
 	trialPause = 10 * time.Second
+	// minSlowReads and noiseFactor are the numbers in rule 6.
+	minSlowReads, noiseFactor = 3, 2
 
 	maxLosses       = 6
+	canceledLosses  = 2
 	firstFallback   = time.Minute
 	fallbackFactor  = 8
 	longestFallback = 512 * time.Minute
@@ -73,7 +78,7 @@ const (
 
 // Plans decides which statements run as sent because they are slower when prepared. If too many statements have had a
 // trial, it forgets those whose last trial or fallback ended first. All times are monotonic, in nanoseconds. The zero
-// value is ready, and safe for concurrent use. A read takes a lock only if it starts a trial or runs during one.
+// value is ready, and safe for concurrent use. A read takes a lock only if it meets rule 2 or runs during a trial.
 type Plans struct {
 	trials [trialSets][trialWays]atomic.Pointer[trial] // each set is filled from its start
 	adding sync.Mutex                                  // serializes stores to trials
@@ -82,8 +87,8 @@ type Plans struct {
 // trial is the state of one statement that has had a trial.
 type trial struct {
 	key uint64
-	// If suspect is true, the statement runs as sent before until, and is on trial afterward. Otherwise no trial starts
-	// before until. Both are written under mu.
+	// If suspect is true, the statement runs as sent before until, and is on trial afterward. Otherwise until is the
+	// end of the pause of rule 6. Both are written under mu.
 	suspect atomic.Bool
 	until   atomic.Int64
 
@@ -91,6 +96,7 @@ type trial struct {
 		sync.Mutex
 		losses, draws int
 		fallback      time.Duration // length of the last fallback, or 0
+		slow, noise   slowReads     // of the current pause, and of the previous one
 
 		prepared  bool          // side of the read that is being timed, or was timed last
 		firstTook time.Duration // duration of the pair's first read; 0 until it has ended
@@ -98,6 +104,16 @@ type trial struct {
 		began     int64         // start of that read
 		turn      uint32        // number of that read
 	}
+}
+
+// slowReads sums up the reads that have met rule 2 during a pause.
+type slowReads struct {
+	count int
+	took  time.Duration
+}
+
+func (r slowReads) exceed(noise slowReads) bool {
+	return r.count >= minSlowReads && (r.count > noiseFactor*noise.count || r.took > noiseFactor*noise.took)
 }
 
 // Timing is the measurement of one read. The zero value measures nothing.
@@ -145,7 +161,7 @@ func (p *Plans) End(m Timing, now int64, timedOut bool) {
 	case m.trial != nil:
 		m.trial.end(m.turn, took, now)
 	case m.usual != 0 && (timedOut || muchSlower(took, m.usual) || min(took, m.usual) > longRead):
-		p.findOrAdd(m.key).start(now)
+		p.findOrAdd(m.key).noteSlow(time.Duration(now-m.began), now)
 	}
 }
 
@@ -185,17 +201,25 @@ func (p *Plans) findOrAdd(key uint64) *trial {
 	return t
 }
 
-// start starts a trial, unless the statement is already suspect or its last trial has just ended.
-func (t *trial) start(now int64) {
-	if now < t.until.Load() {
-		return
-	}
+// noteSlow starts a trial after a read that meets rule 2, unless the statement is already suspect or rule 6 prevents it.
+func (t *trial) noteSlow(took time.Duration, now int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.suspect.Load() && now >= t.until.Load() {
-		t.until.Store(now)
-		t.suspect.Store(true)
+	if t.suspect.Load() {
+		return
 	}
+	s := &t.mu
+	switch sincePause := time.Duration(now - t.until.Load()); {
+	case sincePause < 0:
+		if s.slow = (slowReads{s.slow.count + 1, s.slow.took + took}); !s.slow.exceed(s.noise) {
+			return
+		}
+	case sincePause > trialPause: // the noise has ended
+		s.slow = slowReads{}
+	}
+	s.slow, s.noise = slowReads{}, s.slow
+	t.until.Store(now)
+	t.suspect.Store(true)
 }
 
 // begin makes a read the next one of a pair, unless another read is being timed.
@@ -249,8 +273,10 @@ func (t *trial) score(took time.Duration, now int64) {
 			t.until.Store(now + int64(s.fallback))
 		}
 	case muchSlower(asSent, prepared):
-		s.losses, s.fallback = 0, 0
-		t.pause(now)
+		if s.losses, s.draws = max(s.losses-canceledLosses, 0), 0; s.losses == 0 {
+			s.fallback = 0
+			t.pause(now)
+		}
 	default:
 		if s.draws++; s.draws == maxDraws {
 			t.pause(now)

@@ -212,8 +212,68 @@ func TestOverloadRarelyFallsBack(t *testing.T) {
 			w.read(time.Duration(s.until.Load() - w.now))
 		}
 	}
-	if fallbacks == 0 || fallbacks >= trials*3/100 {
-		t.Errorf("%d of %d trials fell back, want about one in 64 and less than 3 %%", fallbacks, trials)
+	if fallbacks == 0 || fallbacks >= trials*4/100 {
+		t.Errorf("%d of %d trials fell back, want about one in 40 and less than 4 %%", fallbacks, trials)
+	}
+}
+
+// TestNoiseDoesNotHideBadPlan delays some reads, each of which may start or end a trial, before the plan turns bad.
+func TestNoiseDoesNotHideBadPlan(t *testing.T) {
+	for delays := range 8 {
+		for _, delay := range []time.Duration{slow / 4, 10 * slow} {
+			reads := 0
+			w := newWorkload(1, func(bool) time.Duration {
+				if reads++; reads%50 == 0 {
+					return delay
+				}
+				return fast
+			})
+			for range 50*delays + 45 {
+				w.read(0)
+			}
+			w.cost, w.generic = badPlan(slow), 0
+			if w.untilFallback(t); w.generic > 16 {
+				t.Errorf("after %d delays of %v, %d reads were slow before the fallback, want at most 16", delays, delay, w.generic)
+			}
+		}
+	}
+}
+
+// TestBadPlanFallsBackUnderNoise has a plan that is slow for a fifth of the reads, while a twentieth of all reads is delayed.
+func TestBadPlanFallsBackUnderNoise(t *testing.T) {
+	const runs = 200
+	r, slowReads := rand.New(rand.NewPCG(1, 2)), 0
+	for range runs {
+		newWorkload(1, func(generic bool) time.Duration {
+			switch {
+			case generic && r.IntN(5) == 0:
+				slowReads++
+				return slow
+			case r.IntN(20) == 0:
+				return slow / 4
+			}
+			return fast
+		}).untilFallback(t)
+	}
+	if mean := slowReads / runs; mean > 20 {
+		t.Errorf("%d reads were slow before a fallback on average, want at most 20", mean)
+	}
+}
+
+// TestLastingNoiseCausesFewTrials delays a hundredth of the reads, whatever the plan.
+func TestLastingNoiseCausesFewTrials(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	w := newWorkload(16, func(bool) time.Duration {
+		if r.IntN(100) == 0 {
+			return 20 * fast
+		}
+		return fast
+	})
+	for w.now < int64(3*trialPause) {
+		w.read(0)
+	}
+	if prepared, inTrial := w.runs[Prepared], w.runs[AsSentInTrial]; inTrial > prepared/20 {
+		t.Errorf("%d reads were prepared and %d ran as sent in trials, want at most a twentieth of that", prepared, inTrial)
 	}
 }
 
@@ -221,7 +281,7 @@ func TestOverloadRarelyFallsBack(t *testing.T) {
 func TestLostReadDoesNotBlockTrial(t *testing.T) {
 	var p Plans
 	first := FirstRuns{fast, fast, fast, fast, fast}
-	p.findOrAdd(1).start(0)
+	p.findOrAdd(1).noteSlow(slow, 0)
 	timed := func(now time.Duration) bool {
 		_, m := p.Begin(1, &first, int64(now))
 		return m.trial != nil
@@ -241,7 +301,7 @@ func TestFallbackSurvivesOtherTrials(t *testing.T) {
 	for range 2 {
 		others.Go(func() {
 			for key := range uint64(20 * trialSets * trialWays) {
-				w.plans.findOrAdd(w.key + 1 + key).start(w.now)
+				w.plans.findOrAdd(w.key+1+key).noteSlow(slow, w.now)
 			}
 		})
 	}
