@@ -30,5 +30,8 @@
 // role that it has on a direct connection, and as the responses imply. No read may miss an acknowledged row. The test needs
 // root. TestInterventionsDrawn is its long form, to which -seed and -random apply.
 //
+// TestEncodings draws non-ASCII names for several encodings of the database and the client. TestCatalogAges uses such
+// databases, watched or not, after their catalogs have expired, while loads are blocked or the primary freezes or crashes.
+//
 // differences_test.go lists the few responses that may differ.
 package differential
