@@ -40,7 +40,7 @@ var imports = map[string]struct {
 	"internal/takeover":            {[]string{"internal/cluster"}, "its rules depend only on the cluster state and on what the caller has observed"},
 	"internal/planned":             {[]string{"internal/cluster"}, "its rules depend only on the cluster state and on what the caller has observed"},
 	"internal/keepalive":           {[]string{"internal/timing"}, "it only turns durations into server settings"},
-	"internal/loginlog":            {[]string{"internal/logthrottle"}, "it only needs the interval between two log lines"},
+	"internal/loginlog":            {[]string{"internal/exhaustion", "internal/logthrottle"}, "it only needs the interval between two log lines, and to explain a failed dial"},
 	"internal/pgprobe":             {[]string{"internal/cleantext", "internal/pgwire"}, "it only needs to sanitize and recognize the error messages of servers"},
 	"internal/readiness":           {[]string{"internal/cluster"}, "it only lists what a server needs, for the agent and the commands that set up a host"},
 	"internal/signalsql":           {[]string{"internal/pgwire"}, "it only rewrites a statement and its errors"},

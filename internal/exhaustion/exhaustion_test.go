@@ -67,8 +67,8 @@ func TestNoPorts(t *testing.T) {
 		if got := NoPorts(err); got != want || Caused(err) {
 			t.Errorf("NoPorts(%v) = %v and Caused = %v, want %v and false", err, got, Caused(err), want)
 		}
-		if got := fmt.Sprint(Explain(err)); strings.Contains(got, "ip_local_port_range") != want {
-			t.Errorf("Explain(%v) = %s, want the ports named: %t", err, got, want)
+		if got := fmt.Sprint(Explain(err)); (strings.Count(got, "ip_local_port_range") == 1) != want {
+			t.Errorf("Explain(%v) = %s, want the ports named once: %t", err, got, want)
 		}
 	}
 }

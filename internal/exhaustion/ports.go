@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"strings"
 	"syscall"
 )
 
@@ -37,9 +38,9 @@ func lacksIPv6(err error) bool {
 }
 
 // Explain adds PortsText to an error that NoPorts recognizes, because the kernel's text does not mention ports. It returns
-// any other error unchanged.
+// any other error unchanged, and also one that already has the text.
 func Explain(err error) error {
-	if !NoPorts(err) {
+	if !NoPorts(err) || strings.Contains(err.Error(), PortsText) {
 		return err
 	}
 	return fmt.Errorf("%w (%s)", err, PortsText)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 )
 
@@ -53,7 +54,7 @@ func (l *Log) Note(ctx context.Context, log *slog.Logger, login Login, err error
 	}
 	if n := l.count(stream{login.For, login.Server}, name); n > 0 {
 		log.Log(ctx, level, "cannot log in to a server",
-			"for", login.For, "server", login.Server, "user", login.User, "database", login.Database, "error", err, "count", n)
+			"for", login.For, "server", login.Server, "user", login.User, "database", login.Database, "error", exhaustion.Explain(err), "count", n)
 	}
 }
 

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 )
 
 func TestRateIsBounded(t *testing.T) {
@@ -46,4 +48,12 @@ func TestRateIsBounded(t *testing.T) {
 		expect("h1", refused("28P01"), 1, "count=200")
 		expect("h1", varying, maxCauses-1, "error 0")
 	})
+}
+
+func TestNamesTheLocalPorts(t *testing.T) {
+	var out strings.Builder
+	new(Log).Note(t.Context(), slog.New(slog.NewTextHandler(&out, nil)), Login{}, exhaustiontest.ErrNoPorts)
+	if want := "net.ipv4.ip_local_port_range"; !strings.Contains(out.String(), want) {
+		t.Errorf("the log has %q, want a line with %s", &out, want)
+	}
 }
