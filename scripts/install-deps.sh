@@ -106,12 +106,15 @@ patroni)
 	;;
 frameworks)
 	need have_psycopg python3-psycopg # for the soak test
+	need "have_python psycopg_pool" python3-psycopg-pool
+	need "have_python asyncpg" python3-asyncpg
 	need "have_python psycopg2" python3-psycopg2
 	need "have_python django" python3-django
 	need "have_python sqlalchemy" python3-sqlalchemy
 	need "have_python alembic" python3-alembic
 	need "have javac" default-jdk-headless
 	need "test -e /usr/share/java/postgresql.jar" libpostgresql-jdbc-java
+	need "test -e /usr/share/java/HikariCP.jar" libhikaricp-java
 	need "have_gem pg" ruby-pg
 	need "have_gem active_record" ruby-activerecord
 	need "have node" nodejs

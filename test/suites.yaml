@@ -261,7 +261,7 @@ suites:
     needs: deps-test
     folders: $sessions $routing proxy/testdata/wire/...
     steps:
-      - {test: test/transparency test/differential test/drivers, skip: ^TestConnectingPage$, with: [race]}
+      - {test: test/transparency test/differential test/drivers, skip: ^TestConnectingPage$|^TestPools, with: [race]}
 
   - name: robustness
     about: clients that stall, vanish, flood or send malformed messages
@@ -420,7 +420,7 @@ suites:
     needs: build deps-test
     folders: $sessions
     steps:
-      - {test: test/transparency test/drivers test/differential, skip: ^TestConnectingPage$, env: PGPROXY_TEST_TUNED=1}
+      - {test: test/transparency test/drivers test/differential, skip: ^TestConnectingPage$|^TestPools, env: PGPROXY_TEST_TUNED=1}
 
   - name: setups
     about: routing, routes, the operator's commands, several clusters, load balancers and cloud set-ups
@@ -703,13 +703,13 @@ suites:
       - test: test/site
 
   - name: connecting
-    about: the snippets of docs/connecting.md, with five drivers
+    about: the snippets of docs/connecting.md, and their pools under overload, switchovers and crashes
     stage: change
-    takes: 30s
+    takes: 3m
     needs: build deps-frameworks
-    folders: proxy/admission
+    folders: proxy/admission proxy/session proxy/pool
     steps:
-      - {test: test/drivers, run: ^TestConnectingPage$}
+      - {test: test/drivers, run: ^TestConnectingPage$|^TestPools}
 
   - name: vulnerabilities
     about: known vulnerabilities that pgproxy can reach; make release checks this too

@@ -1,6 +1,7 @@
 package drivers
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -18,50 +19,67 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// A snippetFrame turns a snippet of docs/connecting.md into a program that prints the result of a query.
-type snippetFrame struct {
-	program string   // the source, with %s in place of the snippet
-	command []string // runs the source file; nil for Go, which is compiled first
+// A frame is a program in testdata/pools that connects with a snippet of docs/connecting.md. It reads requests from its
+// input, and prints their outcomes (pools_test.go).
+type frame struct {
+	file    string
+	command []string // runs the file; nil for Go, which is compiled first
 }
 
-// snippetFrames has a frame for the language of each snippet.
-var snippetFrames = map[string]snippetFrame{
-	"sh":     {"exec %s -Atc 'SELECT 6 * 7'", []string{"sh"}},
-	"python": {"import psycopg\n%s\nprint(conn.execute('SELECT 6 * 7').fetchone()[0])", []string{"/usr/bin/python3"}},
-	"js": {`const fs = require('fs'), pg = require('pg');
-%s
-pool.query('SELECT 6 * 7 AS n').then(result => { console.log(result.rows[0].n); pool.end() })`, []string{"node"}},
-	"java": {`import java.sql.*;
-class Main { public static void main(String[] args) throws Exception {
-%s
-ResultSet rows = conn.createStatement().executeQuery("SELECT 6 * 7");
-rows.next();
-System.out.println(rows.getInt(1));
-}}`, []string{"java", "-cp", "/usr/share/java/postgresql.jar"}},
-	"go": {`package main
-import ("context"; "fmt"; "time"; "github.com/jackc/pgx/v5/pgxpool")
-func main() {
-ctx, n := context.Background(), 0
-%s
-if err == nil { err = pool.QueryRow(ctx, "SELECT 6 * 7").Scan(&n) }
-if err != nil { panic(err) }
-fmt.Println(n)
-}`, nil},
+const javaLibraries = "/usr/share/java/postgresql.jar:/usr/share/java/HikariCP.jar:/usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-nop.jar"
+
+// frames has a frame for each snippet, under the first word of its heading. They need scripts/install-deps.sh frameworks.
+var frames = map[string]frame{
+	"libpq":         {"psql.sh", []string{"sh"}},
+	"JDBC":          {"hikari.java", []string{"java", "-XX:TieredStopAtLevel=1", "-cp", javaLibraries}},
+	"psycopg":       {"with_psycopg.py", []string{"/usr/bin/python3"}},
+	"asyncpg":       {"with_asyncpg.py", []string{"/usr/bin/python3"}},
+	"pgx":           {"pgx.go", nil},
+	"node-postgres": {"node.js", []string{"node"}},
+}
+
+// requestsSchema is the table that the frames write.
+const requestsSchema = "SET ROLE app; CREATE TABLE requests (id int, setting text DEFAULT current_setting('app.request', true))"
+
+// snippets returns the snippets of docs/connecting.md, adapted to a port on this machine and to the file of a CA.
+func snippets(t *testing.T, to int, ca string) map[string]string {
+	page, err := os.ReadFile("../../docs/connecting.md")
+	must(t, err)
+	adapt, all := strings.NewReplacer("db.example.com", "localhost", "9999", port(to), "ca.crt", ca), make(map[string]string)
+	for _, found := range regexp.MustCompile("(?s)## (\\S+)[^\n]*\n\n```\\w+\n(.*?)\n```").FindAllStringSubmatch(string(page), -1) {
+		all[found[1]] = adapt.Replace(found[2])
+	}
+	if blocks := bytes.Count(page, []byte("```")) / 2; blocks != len(frames) || len(all) != len(frames) {
+		t.Fatalf("the page has %d snippets, %d of them below a heading, want %d", blocks, len(all), len(frames))
+	}
+	return all
+}
+
+// with returns the command that runs a snippet in the frame. The environment supplies only the password.
+func (f frame) with(ctx context.Context, t *testing.T, snippet, password string) *exec.Cmd {
+	source, err := os.ReadFile(filepath.Join("testdata", "pools", f.file))
+	must(t, err)
+	dir := t.TempDir()
+	file := filepath.Join(dir, f.file)
+	must(t, os.WriteFile(file, regexp.MustCompile(`(#|//) SNIPPET`).ReplaceAllLiteral(source, []byte(snippet)), 0o600))
+	if f.command == nil {
+		run(t, exec.CommandContext(t.Context(), "go", "build", "-o", dir, file))
+		file = strings.TrimSuffix(file, ".go")
+	}
+	args := append(slices.Clone(f.command), file)
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "PGPASSWORD=" + password, "NODE_PATH=" + filepath.Join(nodePrograms(t), "node_modules")}
+	return cmd
 }
 
 // TestConnectingPage runs each snippet of docs/connecting.md. The snippet must connect, reject a certificate
-// from another CA, and give up on a port that never responds. JDBC needs scripts/install-deps.sh frameworks.
+// from another CA, and give up on a port that never responds.
 func TestConnectingPage(t *testing.T) {
 	pgtest.Long(t)
-	page, err := os.ReadFile("../../docs/connecting.md")
-	must(t, err)
-	snippets := regexp.MustCompile("(?s)```(\\w+)\n(.*?)\n```").FindAllStringSubmatch(string(page), -1)
-	if len(snippets) != len(snippetFrames) {
-		t.Fatalf("the page has %d snippets, want %d", len(snippets), len(snippetFrames))
-	}
-	authority := fake.NewAuthority(t)
+	authority, cluster := fake.NewAuthority(t), pgtest.StartCluster(t, pgtest.Options{})
+	must(t, cluster.Primary().Exec(t.Context(), pgtest.AppDatabase, requestsSchema))
 	certificate, key := authority.Files("localhost")
-	proxy := proxytest.StartWith(t, proxytest.Build(t), pgtest.StartCluster(t, pgtest.Options{}), proxytest.Options{
+	proxy := proxytest.StartWith(t, proxytest.Build(t), cluster, proxytest.Options{
 		Listen: fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", certificate, key),
 	})
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
@@ -73,41 +91,21 @@ func TestConnectingPage(t *testing.T) {
 		port     int
 		want     string
 	}{
-		{"connects", authority.File, proxy.Port, `^42\n$`},
+		{"connects", authority.File, proxy.Port, `^1 done\n$`},
 		{"another CA", fake.NewAuthority(t).File, proxy.Port, `certificate|PKIX`},
-		{"no response", authority.File, silent.Addr().(*net.TCPAddr).Port, `timeout|timed out|deadline exceeded`},
+		{"no response", authority.File, silent.Addr().(*net.TCPAddr).Port, `timeout expired|connection timeout|timed out|deadline exceeded|TimeoutError`},
 	} {
-		adapt := strings.NewReplacer("db.example.com", "localhost", "9999", port(c.port), "ca.crt", c.ca)
-		for _, snippet := range snippets {
-			t.Run(c.name+"/"+snippet[1], func(t *testing.T) {
-				out, err := runSnippet(t, snippet[1], adapt.Replace(snippet[2]))
-				if !regexp.MustCompile(c.want).Match(out) {
+		for name, snippet := range snippets(t, c.port, c.ca) {
+			t.Run(c.name+"/"+name, func(t *testing.T) {
+				// The limit is below the snippets' timeouts for statements, so that only a timeout for connecting ends a program in time.
+				ctx, cancel := context.WithTimeout(t.Context(), 55*time.Second)
+				defer cancel()
+				cmd := frames[name].with(ctx, t, snippet, pgtest.Password(pgtest.AppUser))
+				cmd.Stdin = strings.NewReader("1 alone\n")
+				if out, err := cmd.CombinedOutput(); !regexp.MustCompile(c.want).Match(out) {
 					t.Errorf("the program printed %q (%v), want %s", out, err, c.want)
 				}
 			})
 		}
 	}
-}
-
-// runSnippet runs a snippet in its frame, and returns all output. The environment supplies only the password.
-func runSnippet(t *testing.T, language, snippet string) ([]byte, error) {
-	// The limit is below the snippets' timeouts for statements, so that only a timeout for connecting ends a program in time.
-	const limit = 45 * time.Second
-	frame, dir := snippetFrames[language], t.TempDir()
-	file := filepath.Join(dir, "main."+language)
-	must(t, os.WriteFile(file, fmt.Appendf(nil, frame.program, snippet), 0o600))
-	if frame.command == nil {
-		run(t, exec.CommandContext(t.Context(), "go", "build", "-o", dir, file))
-		file = filepath.Join(dir, "main")
-	}
-	env := []string{
-		"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "PGPASSWORD=" + pgtest.Password(pgtest.AppUser),
-		"NODE_PATH=" + filepath.Join(nodePrograms(t), "node_modules"),
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), limit)
-	defer cancel()
-	args := append(slices.Clone(frame.command), file)
-	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	cmd.Env = env
-	return cmd.CombinedOutput()
 }

@@ -5,6 +5,8 @@
 // failure in TestThroughProxy alone is caused by pgproxy. TestTuned runs them in transaction mode with
 // pool.prepare, and TestPrepare checks which drivers gain from that, including lib/pq.
 // TestRefused checks that each driver continues after pgproxy has refused a statement.
+// TestPoolsUnderInterventions runs the pools of docs/connecting.md through full pools, pauses, switchovers and crashes;
+// -seed and -decks vary it. It and TestConnectingPage also need scripts/install-deps.sh frameworks.
 // TestCancelThroughAnotherMember needs root, because it creates network namespaces.
 //
 //	go test ./test/drivers -run TestDirect

@@ -280,7 +280,23 @@ func Run(t *testing.T, cmd *exec.Cmd, port int) *Proxy {
 	return p
 }
 
+// Crash kills pgproxy and starts it again, as systemd would. It does not wait for pgproxy to become ready.
+func (p *Proxy) Crash(t *testing.T) {
+	t.Helper()
+	p.Signal(t, syscall.SIGKILL)
+	<-p.ended
+	cmd := exec.Command(p.cmd.Path, p.cmd.Args[1:]...)
+	cmd.Env = p.cmd.Env
+	p.launch(t, cmd)
+}
+
 func (p *Proxy) start(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+	p.launch(t, cmd)
+	t.Cleanup(func() { p.stop(t) })
+}
+
+func (p *Proxy) launch(t *testing.T, cmd *exec.Cmd) {
 	t.Helper()
 	p.cmd = cmd
 	p.cmd.Stdout, p.cmd.Stderr = p.log, p.log
@@ -290,8 +306,7 @@ func (p *Proxy) start(t *testing.T, cmd *exec.Cmd) {
 	if err := p.cmd.Start(); err != nil {
 		t.Fatalf("run pgproxy: %v", err)
 	}
-	go func() { p.ended <- p.cmd.Wait() }()
-	t.Cleanup(func() { p.stop(t) })
+	go func() { p.ended <- cmd.Wait() }()
 }
 
 // awaitReady waits until SHOW pool_nodes shows every node up and every standby
