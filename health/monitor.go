@@ -258,6 +258,19 @@ func (m *Monitor) ProbeResults() []cluster.ProbeResult {
 	return probes
 }
 
+// ServerVersions returns the server_version_num of each backend that a probe has reached.
+func (m *Monitor) ServerVersions() map[string]int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	versions := make(map[string]int)
+	for _, s := range m.mu.lastProbes {
+		if s.info != nil {
+			versions[s.obs.Backend] = s.info.version
+		}
+	}
+	return versions
+}
+
 // Stats returns the health check statistics of a backend.
 func (m *Monitor) Stats(backend string) Stats {
 	if p := (*m.probers.Load())[backend]; p != nil {

@@ -15,7 +15,7 @@ const MainCluster = "main"
 // memberVerbs lists the endpoints that concern a pgproxy process or the watchdog. They need no cluster, and the
 // server of MainCluster handles them even if the request names another one.
 var memberVerbs = []string{
-	"GET clusters", "GET config", "POST profile", "POST reload", "POST stop", "POST events/test",
+	"GET clusters", "GET config", "GET report", "POST profile", "POST reload", "POST stop", "POST events/test",
 	"GET config/diff", "GET config/shared", "POST config/shared",
 	"POST watchdog/add", "POST watchdog/remove", "POST vip/move", "POST token",
 	"POST takeover", "POST takeover/plan", "POST watchdog/rejoin", "POST watchdog/create",

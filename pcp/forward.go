@@ -201,6 +201,8 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 			return nil, unknownVerb(verb)
 		}
 		answer = deps.checkpoints(context.Background())
+	case reportVerb:
+		return answerWith(verb, deps.BugReport, reportTimeout)
 	case slotsVerb:
 		return answerWith(verb, deps.LogicalSlots, reportTimeout)
 	case unloggedVerb:

@@ -92,6 +92,7 @@ func (s *Server) verbs() map[string]verb {
 		"GET config":   s.config,
 		"GET clusters": s.clusters,
 		"GET slots":    s.slots,
+		"GET report":   s.bugReport,
 
 		"GET config/diff":    s.configDiff,
 		"GET config/shared":  s.showConfig,

@@ -173,6 +173,8 @@ type Deps struct {
 	// Describe returns the current configuration of this member and its server. If it is nil, promote and restart
 	// compare nothing.
 	Describe func(ctx context.Context) cluster.HostConfiguration
+	// BugReport returns this member's part of pgproxy report. It may be nil.
+	BugReport func(ctx context.Context) (MemberReport, error)
 	// Shared gives access to the shared configuration. It may be nil.
 	Shared *SharedDeps
 	// Paused reports whether a pause is in effect on this member, and how many of its sessions are still

@@ -47,7 +47,7 @@ names:
   operator: >-
     cmd/pgproxy cmd/pgproxy-pcp configs pcp/... internal/diagnosis internal/hook internal/public internal/secretfile
   basics: >-
-    cmd/pgproxy/internal/logqueue internal/cleantext internal/inputlimit internal/logthrottle internal/manpage
+    cmd/pgproxy/internal/logqueue cmd/pgproxy/internal/redact internal/cleantext internal/inputlimit internal/logthrottle internal/manpage
     internal/notify internal/shellquote internal/sqlquote internal/textfile internal/version
 
   # Narrower topics. "x..." includes every path that begins with x.

@@ -16,6 +16,7 @@ func commands() []*cobra.Command {
 		newInitCommand(),
 		newRunCobraCommand(),
 		newCheckCommand(),
+		newReportCommand(),
 		newImportCommand(),
 		newDemoCommand(),
 		newSetupSQLCommand(),
@@ -35,7 +36,7 @@ func commands() []*cobra.Command {
 // tasks lists the groups of the help text, in the order in which a new user needs them, and their commands.
 var tasks = []struct{ title, commands string }{
 	{"Set up a cluster:", "init join status token"},
-	{"Look at the cluster:", "nodes watchdog health events history sessions pools routing slots"},
+	{"Look at the cluster:", "nodes watchdog health events history sessions pools routing slots report"},
 	{"Make planned changes:", "config promote restart detach attach vip pause resume failover kill upgrade leave"},
 	{"Repair the cluster:", "recover restore adopt takeover"},
 	{"Work on one host:", "server check reload stop profile"},

@@ -49,6 +49,11 @@ func Commands() []*cobra.Command {
 	return all
 }
 
+// Run is like Main for one command line of pgproxy, but does not handle signals.
+func Run(ctx context.Context, version string, args []string, stdout, stderr io.Writer) int {
+	return run(ctx, "pgproxy", version, args, stdout, stderr)
+}
+
 // run executes one command line and returns the exit status. Unlike Main, it does not handle signals, so
 // tests can call it.
 func run(ctx context.Context, program, version string, args []string, stdout, stderr io.Writer) int {

@@ -8,6 +8,7 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -25,6 +26,8 @@ const (
 	gatherTime = 10 * time.Millisecond
 	// flushTime is how long Close waits for the output.
 	flushTime = 2 * time.Second
+	// RecentLines and recentLineBytes limit the result of Recent.
+	RecentLines, recentLineBytes = 1000, 1000
 )
 
 // Queue writes lines to an output in the background, in their order. If it is full, it drops the oldest line about a
@@ -46,6 +49,7 @@ type Queue struct {
 		number          uint64       // number of the newest line
 		notices         slog.Handler // formats the line about dropped lines; nil before Handler is called
 		closed          bool
+		recent          []string // see Recent
 	}
 }
 
@@ -81,6 +85,13 @@ func (q *Queue) Dropped() (clients, others uint64) {
 	return q.mu.clients.dropped, q.mu.others.dropped
 }
 
+// Recent returns the last lines that are not about a client, whether or not they have been written. It shortens long ones.
+func (q *Queue) Recent() string {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return strings.Join(q.mu.recent, "")
+}
+
 // Close waits until the queued lines are written, but no longer than flushTime.
 func (q *Queue) Close() {
 	q.mu.Lock()
@@ -99,6 +110,10 @@ func (q *Queue) add(to *lines, text []byte) {
 	q.mu.number++
 	q.mu.bytes += len(text)
 	to.queued = append(to.queued, line{q.mu.number, string(text)})
+	if to == &q.mu.others {
+		short := strings.TrimSuffix(string(text[:min(len(text), recentLineBytes)]), "\n") + "\n"
+		q.mu.recent = append(q.mu.recent[max(0, len(q.mu.recent)+1-RecentLines):], short)
+	}
 	for q.mu.bytes > maxBytes && len(q.mu.clients.queued) > 0 {
 		q.pop(&q.mu.clients)
 		q.mu.clients.dropped++

@@ -56,6 +56,7 @@ func Run(ctx context.Context, f *ConfigFile, o Options) error {
 		return err
 	}
 	registerLogMetrics(m.registry, o.Log)
+	m.logQueue = o.Log
 	m.startShared(shared)
 	m.reloader = newReloader(m, f, o.Hangup)
 	return m.run(ctx)
@@ -68,6 +69,8 @@ type member struct {
 	level   *slog.LevelVar // current level of log
 	began   time.Time
 	version string // see Options.Version
+
+	logQueue *logqueue.Queue // destination of log; Run sets it
 
 	main        *stack        // the cluster of the top-level sections; the agent and the virtual IPs belong to it
 	clusters    clusterSet    // the other clusters

@@ -103,7 +103,7 @@ func (s *stack) operatorDeps() pcp.Deps {
 		DrainAddress: s.member.drainForMove,
 		Rehearse:     s.host.rehearse, Checkpoints: s.host.checkpoints, HoldTimeout: func() time.Duration { return s.running.Load().Hold.Timeout },
 		CheckRestart: s.host.checkRestart, LogicalSlots: s.member.logicalSlots, Describe: s.member.describe, Shared: s.member.sharedDeps(),
-		Stop: func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
+		Stop: func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig, BugReport: s.member.bugReport,
 		Logger: s.log,
 	}
 	if s.name == pcp.MainCluster { // Only that cluster has agents.
