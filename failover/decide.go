@@ -146,6 +146,7 @@ var steps = []func(*pass){
 	quarantineRestoredPrimary,
 	markBackendsDown,
 	replaceRefusingPrimary,
+	replaceBlockedPrimary,
 	finishCheckpointPhase,
 	finishDrainPhase,
 	clearDemotedPrimary,

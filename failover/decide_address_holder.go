@@ -62,6 +62,11 @@ func (p *pass) whyUnfitFor(member, address string, wait, patience time.Duration)
 	if p.cutFromPrimary(member, wait) {
 		return member + " does not reach the primary"
 	}
+	if a := p.state.Address(address); a != nil {
+		if why := p.whyBlockedHolder(member, a.Holder == member); why != "" {
+			return why
+		}
+	}
 	if why := cluster.Reports(p.in.Reports).CannotServe(member, p.in.Now, patience); why != "" {
 		return member + " cannot serve: " + why
 	}

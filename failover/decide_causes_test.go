@@ -21,7 +21,7 @@ func runScripts(t *testing.T, format int, step func(pos string, s *cluster.State
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		if format < cluster.Release110 && (path == "testdata/restored" || path == "testdata/logical_slots" || path == "testdata/upgrade") ||
 			format < cluster.Release130 && (path == "testdata/busy" || path == "testdata/crash_recovery" || path == "testdata/update") ||
-			format < cluster.Release150 && path == "testdata/max_loss" {
+			format < cluster.Release150 && (path == "testdata/max_loss" || path == "testdata/blockage") {
 			return // its commands need that level
 		}
 		s := &script{now: testStart, format: format}

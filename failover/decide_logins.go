@@ -22,7 +22,7 @@ func replaceRefusingPrimary(p *pass) {
 	if old == nil || p.state.Operation != nil || !p.refusesLogins(old) {
 		return
 	}
-	target, why := p.admittingStandby(old)
+	target, why := p.handoverTarget(old, func(s planned.Standby) bool { return p.keepsUp(s) && p.acceptsLogins(p.state.Backend(s.Name)) })
 	if why == nil && p.in.Now.Sub(p.in.Known.Began) < switchoverPause {
 		return
 	} else if why != nil {
@@ -68,22 +68,22 @@ func systemErrorAtLogin(f *cluster.Failure) bool {
 }
 
 // acceptsLogins reports whether b has just accepted its agent's login, and refuses that of no member.
-func (p *pass) acceptsLogins(b *cluster.Backend, l *cluster.Local) bool {
+func (p *pass) acceptsLogins(b *cluster.Backend) bool {
 	refused := func(s *memberProbe) bool { return s.LoginRefused != "" }
-	return l.NewLogin == pgerrcode.SuccessfulCompletion && !slices.ContainsFunc(p.views[b.Name].probes, refused)
+	return p.agentReport(b).NewLogin == pgerrcode.SuccessfulCompletion && !slices.ContainsFunc(p.views[b.Name].probes, refused)
 }
 
-// canTakeOverAtOnce reports whether a ready standby keeps up with the primary, and is reachable and accepts logins.
-func (p *pass) canTakeOverAtOnce(s planned.Standby) bool {
+// keepsUp reports whether a ready standby keeps up with the primary, and is reachable.
+func (p *pass) keepsUp(s planned.Standby) bool {
 	b := p.state.Backend(s.Name)
 	l := p.agentReport(b)
 	seen, _ := p.readyObservation(b)
-	return p.mayPromote(b) && !p.unfitAsPrimary(b, l) && seen.LagBytes <= maxLag && p.acceptsLogins(b, l)
+	return p.mayPromote(b) && !p.unfitAsPrimary(b, l) && seen.LagBytes <= maxLag
 }
 
-// admittingStandby returns the best standby that accepts logins and could take over from old at once, or the reason
-// why there must be no switchover.
-func (p *pass) admittingStandby(old *cluster.Backend) (string, *cause.Cause) {
+// handoverTarget returns the best standby that is fit to take over from old at once, or the reason why there must be no
+// switchover.
+func (p *pass) handoverTarget(old *cluster.Backend, fit func(planned.Standby) bool) (string, *cause.Cause) {
 	reports := p.presentReports()
 	v := planned.View{
 		Now: p.in.Now, State: &p.state, Reports: reports, Observed: make(map[string]cluster.Observation), Slots: reports.SlotCopies(&p.state, reports.PrimarySlots(&p.state)),
@@ -97,7 +97,7 @@ func (p *pass) admittingStandby(old *cluster.Backend) (string, *cause.Cause) {
 	for i := range p.state.Backends {
 		v.Observed[p.state.Backends[i].Name], _ = p.readyObservation(&p.state.Backends[i])
 	}
-	if name := v.Successor(p.canTakeOverAtOnce); name != "" {
+	if name := v.Successor(fit); name != "" {
 		return name, nil
 	}
 	return "", &cause.Cause{Code: cause.NoStandbyAdmits}

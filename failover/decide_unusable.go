@@ -36,7 +36,7 @@ func (p *pass) whyUnusable(old *cluster.Backend) *cause.Cause {
 	if cut := p.cutFromClients(old, p.in.timers().Tolerating(p.evidence(old, nil).timers.HungAfter())); cut != nil {
 		return &cause.Cause{Code: cause.Unreachable, Members: cut}
 	}
-	return nil
+	return p.whyBlockedPrimary(old)
 }
 
 // whyCannotWrite returns the reason why the primary has been unable to write its files for at least the
@@ -278,7 +278,7 @@ func (p *pass) repeatsFailure(last *cluster.Change) bool {
 	if o := p.state.Outage; o != nil {
 		began = o.Since
 	}
-	unusable := cause.Of(last.Cause, last.Reason).Is(cause.CannotWrite, cause.DownAndCannotWrite, cause.Unreachable)
+	unusable := cause.Of(last.Cause, last.Reason).Is(cause.CannotWrite, cause.DownAndCannotWrite, cause.Unreachable, cause.NoNewConnections, cause.NoLargePackets)
 	byPromotion := last.Kind == cluster.Failover || last.Kind == cluster.Switchover
 	return byPromotion && unusable && began.Sub(last.At) < repeatWindow
 }
@@ -320,7 +320,7 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	if unheard && p.standbysReachedBy(p.membersCutFrom(primary, p.in.timers().PathLost())) != nil {
 		return true
 	}
-	if p.cutFromClients(primary, p.in.timers().PathLost()) != nil {
+	if p.cutFromClients(primary, p.in.timers().PathLost()) != nil || p.mayBeLosingPackets(primary) {
 		return true
 	}
 	return p.watchesWrites() && p.whyCannotWrite(primary, 0) != nil

@@ -87,6 +87,9 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 	}
 	if p.managed() {
 		l.finding = p.evidence(b, l.probes).find()
+		if why := p.whyBlocked(b, p.in.timers().Blocked()); why != nil && !l.finding.down() && b.Name != p.state.LastPrimary() {
+			l.finding = finding{verdictDead, why}
+		}
 		l.down = l.finding.down()
 	} else {
 		// Another tool handles the failover and may already have performed it, so failed probes are enough.

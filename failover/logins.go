@@ -28,7 +28,9 @@ func (l loginTurn) next(in *Input, b *cluster.Backend) (loginTurn, bool) {
 	age := in.Now.Sub(l.at)
 	local := in.Reports[b.Agent].Local
 	stopping := local != nil && local.Postmaster == cluster.PostmasterStopping
-	suspect := stopping || in.loginFailed(l.member, b.Name)
+	// A login on the server's own host says nothing about the network.
+	wasLocal := l.member == b.Agent && len(in.Voters) > 2
+	suspect := stopping || wasLocal || in.loginFailed(l.member, b.Name) || in.newBlockage()
 	retryDue := age >= in.Interval && suspect
 	if age < loginEvery && !retryDue {
 		return l, false

@@ -33,8 +33,7 @@ func TestLoginTurns(t *testing.T) {
 		last = next
 	}
 	step(0, "m1")
-	step(9*time.Second, "")
-	step(time.Second, "m2")
+	step(time.Second, "m2") // m1 is on the server's own host
 	waits["m2"] = true
 	step(time.Second/2, "")
 	step(time.Second/2, "m3")

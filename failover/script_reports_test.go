@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strconv"
@@ -102,6 +103,8 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 			}
 		}
 		r.Links = append(r.Links, l)
+	case "to": // the member's link to another member, with its blockage
+		r.MemberLinks = append(r.MemberLinks, cluster.MemberLink{To: w[1], Address: w[1] + ":9000", State: cluster.LinkUp, Blockage: parseBlockage(t, w[2])})
 	case "writes":
 		r.Outcome = s.parseOutcome(t, d, w[1:])
 	case "patroni":
@@ -155,6 +158,8 @@ func (s *script) parseOutcome(t *testing.T, d *datadriven.TestData, w []string) 
 			o.Assumed = true
 		case "served":
 			o.Served = 1
+		case "arrived":
+			o.Arrived = 1
 		case "no_lease", "no_primary", "paused", "login", "write", "commit":
 			age := seconds(t, value)
 			o.Failure = &cluster.Failure{Step: cluster.WriteStep(key), Worked: age + time.Second, Began: age}
@@ -227,6 +232,13 @@ func addEvidence(r *cluster.Report) {
 	}
 }
 
+// parseBlockage parses TRAFFIC=SECONDS, followed by /SECONDS if the blockage has ended that long ago.
+func parseBlockage(t *testing.T, word string) cluster.Blockage {
+	of, value, _ := strings.Cut(word, "=")
+	lasted, ago, _ := strings.Cut(value, "/")
+	return cluster.Blockage{Of: cluster.Traffic(of), For: seconds(t, lasted), Ago: seconds(t, cmp.Or(ago, "0"))}
+}
+
 func parseProbe(t *testing.T, d *datadriven.TestData, w []string) cluster.ProbeResult {
 	v := cluster.ProbeResult{Backend: w[0], Address: w[0] + ":5432", SystemID: 7, Timeline: 1, Seen: true}
 	for _, word := range w[1:] {
@@ -253,6 +265,8 @@ func parseProbe(t *testing.T, d *datadriven.TestData, w []string) cluster.ProbeR
 			if key == "cut" {
 				v.Evidence.Unacknowledged = n
 			}
+		case string(cluster.RejectedConnection), string(cluster.SilentConnection), string(cluster.LocalPorts):
+			v.Evidence = &cluster.Evidence{Blockage: parseBlockage(t, word)}
 		case "nologin":
 			v.Evidence = &cluster.Evidence{NoLogin: time.Duration(atoi(t, value)) * time.Second}
 		case "heard":

@@ -9,6 +9,8 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/dialfault"
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
 
@@ -42,15 +44,7 @@ const maxLogins = 3
 // prober has no working connection. Only a new login can then detect that the server is back, so up to
 // maxLogins may run concurrently.
 func (p *prober) login(ctx context.Context, last *serverInfo, noConnection bool) (*serverInfo, error) {
-	p.mu.Lock()
-	l := p.mu.login
-	if l == nil || noConnection && p.mu.logins < maxLogins {
-		l = &login{began: time.Now(), done: make(chan struct{})}
-		p.mu.login, p.mu.loggedIn = l, l.began
-		p.mu.logins++
-		p.queries.Go(func() { p.runLogin(p.base, l, last) })
-	}
-	p.mu.Unlock()
+	l := p.beginLogin(last, noConnection)
 	select {
 	case <-l.done:
 		return l.info, l.err
@@ -60,6 +54,38 @@ func (p *prober) login(ctx context.Context, last *serverInfo, noConnection bool)
 		p.noteLateLogin(l)
 		return nil, errNoLogin
 	}
+}
+
+// beginLogin is like login, but returns the login without waiting for it.
+func (p *prober) beginLogin(last *serverInfo, noConnection bool) *login {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l := p.mu.login
+	if l == nil || noConnection && p.mu.logins < maxLogins {
+		l = &login{began: time.Now(), done: make(chan struct{})}
+		p.mu.login, p.mu.loggedIn = l, l.began
+		p.mu.logins++
+		p.queries.Go(func() { p.runLogin(p.base, l, last, noConnection) })
+	}
+	return l
+}
+
+// noteConnect records what has blocked a new connection that was attempted at the given time, or "" if nothing has.
+func (p *prober) noteConnect(blocked cluster.Traffic, began time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if blocked == "" {
+		p.mu.blockage.End(time.Now())
+	} else {
+		p.mu.blockage.Failed(blocked, began)
+	}
+}
+
+// blocked reports whether new connections fail although the retained one works.
+func (p *prober) blocked() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.blockage.Failing()
 }
 
 // noteLateLogin records that login l is overdue, unless an overdue login is already recorded or a login has
@@ -74,12 +100,14 @@ func (p *prober) noteLateLogin(l *login) {
 var errNoLogin = errors.New("the server did not respond to a new login in time")
 
 // runLogin performs login l, and retains the new connection for later probes.
-func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
+func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo, noConnection bool) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	defer close(l.done)
 	pg, raw, err := p.connector.connect(ctx, p.connConfig, p.target.Name, p.cfg.Load().Timeout)
-	l.err = err
+	if l.err = err; !noConnection {
+		p.noteConnect(dialfault.Of(err), l.began)
+	}
 	if err == nil {
 		c := pgprobe.Keep(pg, raw, p.request)
 		if l.info, l.err = p.firstQuery(ctx, c, last); l.err == nil || ctx.Err() != nil {
@@ -115,7 +143,7 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 }
 
 // loginDue reports whether the next probe should log in even if no caller has requested that. This is the
-// case while a login is overdue or the address is expected to move. It is also the case periodically if the
+// case while a login is overdue or blocked, or the address is expected to move. It is also the case periodically if the
 // server rejects the monitor role or if the leader's requests have stopped.
 func (p *prober) loginDue() bool {
 	round := unrequestedLoginEvery * time.Duration(max(p.members(), 1))
@@ -123,7 +151,7 @@ func (p *prober) loginDue() bool {
 	defer p.mu.Unlock()
 	since := time.Since(p.mu.loggedIn)
 	// A member whose login was refused keeps trying, to notice when the server accepts it again.
-	return !p.mu.noLogin.IsZero() || time.Now().Before(p.mu.movesUntil) || p.mu.loginRefused != "" && since >= unrequestedLoginEvery ||
+	return !p.mu.noLogin.IsZero() || p.mu.blockage.Failing() || time.Now().Before(p.mu.movesUntil) || p.mu.loginRefused != "" && since >= unrequestedLoginEvery ||
 		time.Since(p.mu.loginRequestedAt) >= max(loginRequestTimeout, 2*round) && since >= round
 }
 

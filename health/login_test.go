@@ -1,14 +1,20 @@
 package health
 
 import (
+	"context"
 	"log/slog"
+	"net"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
 // TestLogins checks that probes use the retained connection, and log in only if that connection has ended, a
@@ -179,6 +185,43 @@ func TestTryProbe(t *testing.T) {
 		rows[0][1] = []byte("none")
 		if _, err := TryProbe(t.Context(), f.config, "h1", true); err == nil || !strings.Contains(err.Error(), "invalid WAL file name") {
 			t.Errorf("TryProbe = %v, want an error about the WAL file name", err)
+		}
+	})
+}
+
+// TestNewConnectionsBlocked checks that a server which admits no new connection stays usable and is reported.
+func TestNewConnectionsBlocked(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var f fakeServer
+		var blocked atomic.Bool
+		f.be(answer(primaryRows()...))
+		m := watch(t, Default(), func(name string) (*pgconn.Config, error) {
+			cfg, err := f.config(name)
+			if blocked.Load() {
+				cfg.DialFunc = func(context.Context, string, string) (net.Conn, error) {
+					return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.EHOSTUNREACH}
+				}
+			}
+			return cfg, err
+		})
+		after := func(probes int) cluster.ProbeResult {
+			for range probes {
+				m.next()
+				synctest.Wait()
+			}
+			return m.ProbeResults()[0]
+		}
+		after(1)
+		blocked.Store(true)
+		if _, err := m.ProbeLogin(t.Context(), "h1"); err != nil {
+			t.Fatal(err)
+		}
+		if r := after(10); !r.Ready || r.Evidence.Blockage.Of != cluster.RejectedConnection || !r.Evidence.Blockage.Lasted(8*time.Second) {
+			t.Errorf("ready = %t with %+v, want a ready server that has rejected connections for 8 s", r.Ready, r.Evidence.Blockage)
+		}
+		blocked.Store(false)
+		if b := after(2).Evidence.Blockage; b.Lasted(0) {
+			t.Errorf("the blockage is %+v after the repair, want it to have ended", b)
 		}
 	})
 }

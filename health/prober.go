@@ -73,6 +73,8 @@ type prober struct {
 		unreached time.Time
 		noLogin   time.Time // start of the first unanswered login since the last answered one
 
+		blockage cluster.BlockageWatch // of new connections, while the retained one works
+
 		loginRefused string // server's error if it rejected the monitor role's last login, otherwise empty
 
 		crashWarning, recovered, stoppingSince time.Time // see cluster.Vitals
@@ -303,6 +305,11 @@ func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var kept *serverInfo
+	defer func() {
+		if kept == nil {
+			p.noteConnect("", time.Now()) // The rules for a silent or stopped server apply instead.
+		}
+	}()
 	if c := p.retained.Load(); c != nil && stuck(c, timeout) {
 		c.Remind()
 	} else if c != nil {
@@ -310,6 +317,10 @@ func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (
 		if kept, err = queryServerInfo(ctx, c, p.executeSQL(), last); err == nil && !forceLogin || ctx.Err() != nil {
 			return kept, err
 		}
+	}
+	if kept != nil && p.blocked() {
+		p.beginLogin(last, false) // The server still serves the open connections, so the probe has not failed.
+		return kept, nil
 	}
 	f, err := p.login(ctx, last, kept == nil)
 	if kept != nil && (serverFull(err) || loginRefused(err) != "" || errors.Is(err, errSkipped)) {

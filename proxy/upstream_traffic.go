@@ -14,6 +14,7 @@ import (
 // statements that have been running or queued for at least slow.
 func (u *Upstream) Traffic(slow time.Duration) outcome.Traffic {
 	t := outcome.Traffic{Errors: u.suspectErrors.Load(), Refused: u.cluster.Pools.Refused(), Served: u.served.Load()}
+	t.Arrivals = u.server.admitter.Arrivals()
 	for _, counters := range u.cluster.Metrics.Backends() {
 		sum := counters.Sum()
 		t.Writes += sum.ByKind(stats.Insert) + sum.ByKind(stats.Update) + sum.ByKind(stats.Delete)

@@ -57,6 +57,7 @@ func (w *Watchdog) serve(ctx context.Context, in net.Listener) {
 // as lease requests with their reports, may contain unknown fields from a newer version.
 func (w *Watchdog) callHandler() http.Handler {
 	mux := http.NewServeMux()
+	mux.HandleFunc("GET /padded", respondPadded)
 	handleCall(mux, "hello", lenient, func(_ context.Context, member string, q helloRequest) (memberInfo, error) {
 		if q.Stranded {
 			w.noteStranded(member)

@@ -103,7 +103,7 @@ func limitRetransmission(c *net.TCPConn) {
 // connect opens a TLS connection to one address, and verifies that it leads to the given member. If set is not
 // nil, the connection is in that set until it is closed.
 func (w *Watchdog) connect(ctx context.Context, member, address, protocol string, set *connSet) (*tls.Conn, error) {
-	conn, err := w.deps.Names.Dial(ctx, address, hostnames.Member, w.dialer)
+	conn, err := w.dialLink(ctx, address)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", member, err)
 	}
@@ -115,6 +115,15 @@ func (w *Watchdog) connect(ctx context.Context, member, address, protocol string
 			return nil, fmt.Errorf("connect to %s at %s: too many connections", member, address)
 		}
 	}
+	return w.handshake(ctx, conn, member, address, protocol)
+}
+
+func (w *Watchdog) dialLink(ctx context.Context, address string) (net.Conn, error) {
+	return w.deps.Names.Dial(ctx, address, hostnames.Member, w.dialer)
+}
+
+// handshake secures a connection to an address, and verifies that it leads to the given member. It closes conn if that fails.
+func (w *Watchdog) handshake(ctx context.Context, conn net.Conn, member, address, protocol string) (*tls.Conn, error) {
 	c := tls.Client(conn, w.deps.Identity.ClientTLS(protocol))
 	if err := c.HandshakeContext(ctx); err != nil {
 		conn.Close()

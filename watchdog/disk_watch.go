@@ -205,15 +205,16 @@ func (s termStore) SetUint64(key []byte, value uint64) error {
 
 // candidateTransport keeps a member with a failing disk from requesting votes. Such a member's Raft log may
 // be as long as the others', so it could win one election after another and fail to write its first entry
-// each time.
+// each time. The same holds for a member that has just resigned.
 type candidateTransport struct {
 	repeatingTransport
 	disk *diskWatch
+	node *node
 }
 
 // RequestPreVote implements raft.WithPreVote.
 func (t candidateTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, a *raft.RequestPreVoteResponse) error {
-	if err := t.disk.checkEligible(); err != nil {
+	if err := errors.Join(t.disk.checkEligible(), t.node.checkNotResigned()); err != nil {
 		return err
 	}
 	return t.repeatingTransport.RequestPreVote(id, to, q, a)

@@ -58,6 +58,7 @@
 //	seekLeader                  finding a lost leader    Raft               ctx ends
 //	checkLinks                  the checks of the links  reloads            ctx ends
 //	pingUntilFailure            checking one link        a timer            ctx ends, or the link is dropped
+//	checkPath                   one link's blockages    a timer            ctx ends, or the link is dropped
 //	connect                     one attempt of dialAny   -                  dialAny returns
 //	CheckUnique                 one own address          -                  CheckUnique returns
 //	leadership.run              periodic test writes     a timer            the leadership ends
@@ -67,6 +68,7 @@
 //	leadership.runMembership    the Raft configuration   requests, a timer  the leadership ends
 //	leadership.runMarks         State.Marks              ticks, State       the leadership ends
 //	leadership.runHandover      leadership transfers     requests           the leadership ends
+//	leadership.resignIfUseless  giving up the lead       a timer            the leadership ends
 //	commitBarrier, propose      one Raft log entry       -                  it commits, or Raft stops
 //
 // Raft's own goroutines are described under "threads" in docs/README.md of hashicorp/raft. See also Ongaro's

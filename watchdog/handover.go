@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
 // strandedTTL is how long a member counts as stranded (out of contact with the leader) after it last said so.
@@ -120,13 +122,17 @@ func (w *Watchdog) strandedMembers() []string {
 	return names
 }
 
-// reachableMembers calls the other members and returns those that respond within a third of a lease.
+// reachableMembers calls the other members and returns those that respond within a third of a lease. It leaves out
+// one behind a blockage, which responds to this small call but would get no lease from any leader.
 func (w *Watchdog) reachableMembers(ctx context.Context) reachableResponse {
 	ctx, cancel := context.WithTimeout(ctx, w.timers.NestedCall())
 	defer cancel()
 	var a reachableResponse
+	own := cluster.Report{MemberLinks: w.Links()}
 	for name := range w.discoverMembers(ctx, helloRequest{}) {
-		a.Members = append(a.Members, name)
+		if !own.BlockageToMember(name).Lasted(0) {
+			a.Members = append(a.Members, name)
+		}
 	}
 	return a
 }

@@ -167,6 +167,7 @@ func (l *leadership) run(ctx context.Context) {
 	l.wg.Go(func() { l.runMembership(ctx) })
 	l.wg.Go(func() { l.runHandover(ctx) })
 	l.wg.Go(func() { l.runMarks(ctx) })
+	l.wg.Go(func() { l.resignIfUseless(ctx) })
 	t := time.NewTicker(writeInterval)
 	defer t.Stop()
 	for {

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 
@@ -32,6 +33,9 @@ func (w *Watchdog) Links() []cluster.MemberLink {
 func (w *Watchdog) checkLinks(ctx context.Context) {
 	epoch := time.Now()
 	w.links.run(ctx, func(ctx context.Context, k *link) {
+		var path sync.WaitGroup
+		defer path.Wait()
+		path.Go(func() { w.checkPath(ctx, k) })
 		for ctx.Err() == nil {
 			if err := w.pingUntilFailure(ctx, k, epoch); ctx.Err() == nil && w.links.failed(k, err) {
 				w.Nudge()

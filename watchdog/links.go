@@ -48,6 +48,9 @@ type link struct {
 	loggedDown   bool
 	closed       bool // the member's host has closed a connection since the last response
 	ended        bool // see cluster.MemberLink.Ended
+
+	failedAt time.Time // when a check last failed
+	blockage cluster.BlockageWatch
 }
 
 // down reports whether the link has left its checks unanswered for linkTimeout.
@@ -109,7 +112,7 @@ func (ls *links) to(member string) []*link {
 	for _, k := range ls.mu.all {
 		switch {
 		case k.member != member:
-		case k.overtaken:
+		case k.overtaken || k.blockage.Failing():
 			last = append(last, k)
 		default:
 			first = append(first, k)
@@ -174,7 +177,8 @@ func (ls *links) failed(k *link, err error) (justEnded bool) {
 	k.closed = k.closed || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 	ended := k.closed && errors.Is(err, syscall.ECONNREFUSED)
 	justEnded, k.ended = ended && !k.ended, ended
-	k.fault = linkFault(err)
+	k.fault, k.failedAt = linkFault(err), time.Now()
+	k.blockage.End(k.failedAt)
 	announce := k.worked && !k.loggedDown && !k.retired && k.down(time.Now())
 	k.loggedDown = k.loggedDown || announce
 	ls.mu.Unlock()
@@ -244,7 +248,7 @@ func (ls *links) status(own int) []cluster.MemberLink {
 	}
 	var all []cluster.MemberLink
 	for _, k := range ls.mu.all {
-		l := cluster.MemberLink{To: k.member, Address: k.address, State: cluster.LinkUp, Ended: k.ended}
+		l := cluster.MemberLink{To: k.member, Address: k.address, State: cluster.LinkUp, Ended: k.ended, Blockage: k.blockage.Report(now)}
 		switch {
 		case k.retired:
 			continue

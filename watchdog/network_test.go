@@ -22,6 +22,7 @@ type network struct {
 	aliases map[string]alias // by address
 	streams []*stream
 	cuts    map[[2]string]bool // keyed by source and destination host
+	limits  map[string]int     // size of the largest write that passes to or from a host; see limit
 	latency time.Duration      // in each direction; set it before the first connection
 }
 
@@ -92,6 +93,16 @@ func (n *network) cutOneWay(from, to string) {
 	n.cuts[[2]string{from, to}] = true
 }
 
+// limit makes each connection to or from the hosts stall for good at its first write of more than size bytes.
+func (n *network) limit(size int, hosts ...string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.limits = map[string]int{}
+	for _, host := range hosts {
+		n.limits[host] = size
+	}
+}
+
 // heal restores all links and delivers the data that was held back.
 func (n *network) heal() {
 	n.mu.Lock()
@@ -131,6 +142,7 @@ type stream struct {
 	underway []byte // sent less than the latency ago
 	ended    bool   // closed by the sender
 	closed   bool   // closed by the receiver
+	stalled  bool   // see network.limit
 	deadline time.Time
 	expiry   *time.Timer
 }
@@ -180,6 +192,10 @@ func (c *memoryConn) Write(b []byte) (int, error) {
 		return 0, net.ErrClosed
 	}
 	size := len(b)
+	limit := max(s.network.limits[s.link[0]], s.network.limits[s.link[1]])
+	if s.stalled = s.stalled || limit > 0 && size > limit; s.stalled {
+		return size, nil
+	}
 	s.underway = append(s.underway, b...)
 	if s.network.latency == 0 {
 		s.arrive(size)

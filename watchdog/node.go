@@ -57,7 +57,8 @@ type node struct {
 	// semaphore until Raft completes it, and close acquires all units.
 	pendingWrites *semaphore.Weighted
 	strictness    atomic.Pointer[strictness] // last result of Watchdog.prescribesStrict
-	lastClusterID atomic.Pointer[string]     // last ID that clusterID has read from the store
+	resigned      atomic.Pointer[resignation]
+	lastClusterID atomic.Pointer[string] // last ID that clusterID has read from the store
 }
 
 // open opens the files in data_dir and starts Raft.
@@ -149,7 +150,7 @@ func (w *Watchdog) start(n *node, in *listener) error {
 		})
 		n.network = network
 		transport = advertisingTransport{
-			candidateTransport{repeatingTransport{network, n.replicates}, w.disk}, raft.ServerID(n.id), func() raft.ServerAddress { return w.ownAddress(n) },
+			candidateTransport{repeatingTransport{network, n.replicates}, w.disk, n}, raft.ServerID(n.id), func() raft.ServerAddress { return w.ownAddress(n) },
 		}
 	}
 	f := &fsm{publish: w.publish, skips: w.revoke, state: w.State, fail: w.fail}
@@ -187,7 +188,8 @@ func (w *Watchdog) start(n *node, in *listener) error {
 func (n *node) replicates(term uint64) bool {
 	select {
 	case <-n.started:
-		return n.leads(term)
+		r := n.resigned.Load()
+		return n.leads(term) && (r == nil || r.term != term)
 	default:
 		return false
 	}

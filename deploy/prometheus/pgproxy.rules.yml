@@ -240,6 +240,27 @@ groups:
         annotations:
           summary: "{{ $labels.member }} cannot resolve the name of a member or a server"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#name_unresolved
+      - alert: PgproxyConnectionsBlocked
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="connections_blocked"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} cannot open a new connection to another host"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#connections_blocked
+      - alert: PgproxyLargePacketsLost
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="large_packets_lost"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} cannot exchange large packets with another host"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#large_packets_lost
+      - alert: PgproxyNoFreePorts
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="no_free_ports"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The host of {{ $labels.member }} has no free local port"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#no_free_ports
       - alert: PgproxyLinkDown
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="link_down"}) == 1
         for: 1m

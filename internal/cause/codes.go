@@ -21,6 +21,8 @@ const (
 	LeftBehind           Code = "left_behind"
 	Suspended            Code = "suspended"
 	CutOff               Code = "cut_off"
+	NoNewConnections     Code = "no_new_connections"
+	NoLargePackets       Code = "no_large_packets"
 	Hung                 Code = "hung"
 	HungIdle             Code = "hung_idle"
 	HungWithoutAgent     Code = "hung_without_agent"

@@ -11,6 +11,8 @@ var Wording = map[Code]string{
 	LastSQLState: "{condition}, last SQLSTATE {sqlstate}",
 
 	CertificateRejected: "the certificate of {primary} fails verification on member {member}",
+	NoNewConnections:    "blocked: it is running, but {members} cannot open a new connection to it",
+	NoLargePackets:      "blocked: it is running, but large packets do not pass between its host and {members}",
 	RefusesLogins:       "it refuses every login with SQLSTATE {sqlstate}",
 	NoStandbyAdmits:     "no standby that could take over is known to accept logins",
 	NoRemoteStandby:     "no standby at another site is available to confirm commits",

@@ -12,6 +12,8 @@ type MemberLink struct {
 	// Ended is true if the member's port refuses connections, and its host has closed the last one. A firewall can
 	// refuse connections too, but closes no idle one.
 	Ended bool `json:"ended,omitempty"`
+
+	Blockage Blockage `json:"blockage,omitzero"`
 }
 
 // The states of a MemberLink.

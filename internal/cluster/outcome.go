@@ -28,6 +28,8 @@ type Outcome struct {
 	Probing time.Duration `json:"probing,omitempty"`
 	// Served is the age of the last login or statement that the member completed for a client, or 0 if there was none.
 	Served time.Duration `json:"served,omitempty"`
+	// Arrived is the age of the last connection of a client from another host, or 0 if there was none.
+	Arrived time.Duration `json:"arrived,omitempty"`
 	// Wrote is the age of the last INSERT, UPDATE or DELETE that a client completed, or 0 if there was none.
 	Wrote time.Duration `json:"wrote,omitempty"`
 	// Failure is the current or most recent failure, or nil if there has been none.
@@ -195,7 +197,7 @@ func (all Reports) Unavailable(a Address, now time.Time) (since time.Time, why *
 }
 
 // Unreached returns since when and why a majority of the members cannot connect to a virtual IP. The cause
-// is nil if there is no such failure. The time is never earlier than the holder's last response to a
+// is nil if there is no such failure. The time is never earlier than the arrival of the holder's last
 // client, because clients may get through even if the other members do not.
 func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why *cause.Cause) {
 	var names []string
@@ -209,14 +211,25 @@ func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why *ca
 	if len(names) < max(2, len(all)/2+1) {
 		return now, nil
 	}
-	if holder := all[a.Holder]; holder.Outcome != nil && holder.Outcome.Served > 0 {
-		if holder.Outcome.Served < time.Second {
+	if holder := all[a.Holder]; holder.lastClient() > 0 {
+		if holder.lastClient() < time.Second {
 			return now, nil
 		}
-		since = slices.MaxFunc([]time.Time{since, holder.At.Add(-holder.Outcome.Served)}, time.Time.Compare)
+		since = slices.MaxFunc([]time.Time{since, holder.At.Add(-holder.lastClient())}, time.Time.Compare)
 	}
 	slices.Sort(names)
 	return since, &cause.Cause{Code: cause.AddressUnreached, Members: names, Member: a.Holder}
+}
+
+// lastClient returns the age of the last sign that new clients reach the member, or 0 if there is none.
+func (r Report) lastClient() time.Duration {
+	switch {
+	case r.Outcome == nil:
+		return 0
+	case r.Format < Release150:
+		return r.Outcome.Served
+	}
+	return r.Outcome.Arrived
 }
 
 // Unreached describes a virtual IP to which a member cannot connect.

@@ -28,6 +28,8 @@ var unreleased = []string{
 	"cause.Code = beyond_max_loss",
 	"cause.Code = beyond_record",
 	"cause.Code = keeps_commits",
+	"cause.Code = no_large_packets",
+	"cause.Code = no_new_connections",
 	"cause.Code = old_data_gone",
 	"cluster.Backend damage,omitzero cluster.Damage",
 	"cluster.Backend diverged,omitempty bool",

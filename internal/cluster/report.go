@@ -205,6 +205,8 @@ type Evidence struct {
 	NoLogin time.Duration `json:"no_login,omitempty"`
 	// time since this standby last received a message from its primary; 0 if unknown
 	Heard time.Duration `json:"heard,omitempty"`
+	// Blockage is set if new connections fail while the probe's connection works.
+	Blockage Blockage `json:"blockage,omitzero"`
 }
 
 // Link describes whether a member is able to hold one virtual IP.

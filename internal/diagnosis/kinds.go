@@ -282,6 +282,27 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot resolve the name of a member or a server"},
 	},
 	{
+		Name: "connections_blocked", Public: unchanged,
+		Text:    "its open connections work, but it cannot open a new one to %s; check the firewalls",
+		Meaning: "A firewall [admits no new connection](failover.md#a-host-that-is-half-there), or a server is too busy to accept one.",
+		Remedy:  "Restore the firewall's rules on both hosts.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot open a new connection to another host"},
+	},
+	{
+		Name: "large_packets_lost", Public: unchanged,
+		Text:    "small packets pass, but it cannot exchange large ones with %s; check the MTU of the interfaces and switches",
+		Meaning: "A network [drops large packets](failover.md#a-host-that-is-half-there) without reporting that, or is very slow.",
+		Remedy:  "Find the limit with `ping -M do -s SIZE`, and repair the switch or lower the MTU.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot exchange large packets with another host"},
+	},
+	{
+		Name: "no_free_ports", Public: unchanged,
+		Text:    "its host has no free local port for a connection to %s; check net.ipv4.ip_local_port_range",
+		Meaning: "Programs on a member's host use all ephemeral ports.",
+		Remedy:  "Find them with `ss -tanp`, or widen `net.ipv4.ip_local_port_range`.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "The host of $member has no free local port"},
+	},
+	{
 		Name: "link_down", Public: unchanged,
 		Text:    "it cannot reach %s; check that network",
 		Meaning: "A member does not reach one [address](networks.md) of another running member.",

@@ -86,6 +86,12 @@ func (s *Snapshot) neverReached(a cluster.Address) (Finding, bool) {
 // networkProblemAfter is how long a fault of a link or an interface must last to be a problem.
 const networkProblemAfter = 3 * time.Second
 
+// blockageKinds has the kind of the finding for each kind of blockage.
+var blockageKinds = map[cluster.Traffic]string{
+	cluster.LargePackets: "large_packets_lost", cluster.LocalPorts: "no_free_ports",
+	cluster.RejectedConnection: "connections_blocked", cluster.SilentConnection: "connections_blocked",
+}
+
 // network finds the faults of the members' links, interfaces and addresses, with one finding for each member and kind.
 // It ignores the links to a member without a report, because the loss of a whole member is a problem of its own.
 func network(s *Snapshot) (all []Finding) {
@@ -102,6 +108,11 @@ func network(s *Snapshot) (all []Finding) {
 			}
 			details[kind] = append(details[kind], detail)
 		}
+		addBlockage := func(to string, b cluster.Blockage) {
+			if b.Lasted(0) && blockageKinds[b.Of] != "" {
+				add(blockageKinds[b.Of], to, b.For)
+			}
+		}
 		for _, f := range r.Interfaces {
 			if f.Gateways == "" {
 				add("no_carrier", f.Interface, f.For)
@@ -117,6 +128,10 @@ func network(s *Snapshot) (all []Finding) {
 			if l.State == cluster.LinkDown && s.Network[l.To].Up >= networkProblemAfter {
 				add("link_down", fmt.Sprintf("%s at %s (%s)", l.To, l.Address, l.Why), l.For)
 			}
+			addBlockage("member "+l.To+" at "+l.Address, l.Blockage)
+		}
+		for i := range s.State.Backends {
+			addBlockage("server "+s.State.Backends[i].Name, r.ConnectionsTo(&s.State.Backends[i]))
 		}
 		for _, f := range own {
 			all = append(all, found(f, strings.Join(details[f.Kind], ", ")))

@@ -216,6 +216,8 @@ func (i *Identity) serverTLS(alpn []string) *tls.Config {
 		Time:         verificationTime,
 		// Members keep their connections open, so session tickets would only add another way to authenticate.
 		SessionTicketsDisabled: true,
+		// A large message must fill a packet even on a new connection, so that it tests the path.
+		DynamicRecordSizingDisabled: true,
 		VerifyConnection: func(s tls.ConnectionState) error {
 			// crypto/tls accepts a client that offers no ALPN protocol at all.
 			if len(alpn) > 0 && s.NegotiatedProtocol == "" {
@@ -253,6 +255,7 @@ func (i *Identity) ClientTLS(alpn string) *tls.Config {
 			}
 			return nil
 		},
+		DynamicRecordSizingDisabled: true, // see serverTLS
 	}
 }
 

@@ -45,6 +45,7 @@ type Traffic struct {
 	Writes         uint64 // INSERT, UPDATE and DELETE statements completed
 	OnPrimary      uint64 // statements completed on the primary
 	Served         uint64 // logins and statements completed
+	Arrivals       uint64 // grows when clients from other hosts connect
 }
 
 // Deps holds the dependencies of a Watcher.
@@ -83,13 +84,13 @@ type Watcher struct {
 
 	mu struct {
 		sync.Mutex
-		committed, served, wrote time.Time
-		probing                  time.Time // when the running probe began, or zero
-		assumed                  bool
-		failure                  *failure
-		step                     cluster.WriteStep // current step of the running probe
-		stepBegan                time.Time
-		lsn                      cluster.LSN
+		committed, served, wrote, arrived time.Time
+		probing                           time.Time // when the running probe began, or zero
+		assumed                           bool
+		failure                           *failure
+		step                              cluster.WriteStep // current step of the running probe
+		stepBegan                         time.Time
+		lsn                               cluster.LSN
 	}
 }
 
@@ -125,6 +126,7 @@ func (w *Watcher) Outcome() *cluster.Outcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	o := &cluster.Outcome{Committed: age(w.mu.committed), Assumed: w.mu.assumed, Probing: age(w.mu.probing), Served: age(w.mu.served), Wrote: age(w.mu.wrote)}
+	o.Arrived = age(w.mu.arrived)
 	if f := w.mu.failure; f != nil {
 		c := f.Failure
 		c.Worked, c.Began, c.Probed, c.Stuck, c.Ended = age(f.worked), age(f.began), age(f.probed), age(f.stuck), age(f.ended)
@@ -208,6 +210,9 @@ func (w *Watcher) noteTraffic(before Traffic) {
 	}
 	if w.traffic.Served != before.Served {
 		w.mu.served = w.lastTick
+	}
+	if w.traffic.Arrivals != before.Arrivals {
+		w.mu.arrived = w.lastTick
 	}
 }
 

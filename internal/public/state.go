@@ -165,7 +165,7 @@ func link(l cluster.Link) cluster.Link {
 }
 
 func memberLink(l cluster.MemberLink) cluster.MemberLink {
-	return cluster.MemberLink{To: l.To, Address: l.Address, State: l.State, For: l.For, Why: l.Why}
+	return cluster.MemberLink{To: l.To, Address: l.Address, State: l.State, For: l.For, Why: l.Why, Blockage: l.Blockage}
 }
 
 func interfaceFault(f cluster.InterfaceFault) cluster.InterfaceFault {
@@ -181,7 +181,7 @@ func Outcome(o *cluster.Outcome) *cluster.Outcome {
 	if o == nil {
 		return nil
 	}
-	p := &cluster.Outcome{Committed: o.Committed, Assumed: o.Assumed, Served: o.Served}
+	p := &cluster.Outcome{Committed: o.Committed, Assumed: o.Assumed, Served: o.Served, Arrived: o.Arrived}
 	if f := o.Failure; f != nil {
 		p.Failure = &cluster.Failure{
 			Worked: f.Worked, Began: f.Began, Ended: f.Ended, Step: f.Step, Backend: f.Backend, Probed: f.Probed, Hangs: f.Hangs,

@@ -20,6 +20,10 @@ const (
 	MarksInterval = 3 * time.Second
 	// LeastMaxLoss is the lowest failover.max_loss. A lower one would not cover the commits since the last record.
 	LeastMaxLoss = 5 * time.Second
+	// PathCheckInterval is how often a member exchanges a large message with each other member on a new connection.
+	// After a failure, each attempt gets PathCheckTimeout.
+	PathCheckInterval = 2 * time.Second
+	PathCheckTimeout  = 3 * time.Second
 	// ContactLateness is how long after its timeout a failed contact may end, and still count as evidence against the partner.
 	ContactLateness = 300 * time.Millisecond
 )
@@ -41,6 +45,13 @@ func (Timers) StopReport() time.Duration { return 300 * time.Millisecond }
 // PathLost returns how long a member's packets to a server must remain unacknowledged before that member counts as
 // cut off from it. A single lost packet takes less time.
 func (Timers) PathLost() time.Duration { return minAbsence }
+
+// Blocked returns how long new connections or large packets must fail, while small messages pass, before a host loses
+// a role (S4). It allows for several checks.
+func (t Timers) Blocked() time.Duration { return max(8*time.Second, t.GiveUp()+PathCheckTimeout) }
+
+// Resigned returns how long a leader that has resigned leaves the election to the other members.
+func (t Timers) Resigned() time.Duration { return max(OutageAfter, 10*t.Heartbeat()) }
 
 // HostLost returns how long TCP packets must remain unacknowledged before a server's host counts as lost (S4). The
 // time is longer if the host has no member whose silence could confirm the loss.

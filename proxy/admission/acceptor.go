@@ -108,6 +108,7 @@ func (a *Acceptor) Readable(watched func(Conn)) (again bool) {
 		if none {
 			return false
 		}
+		a.admitter.arrivals.note(fd, from)
 		if crowded := a.startClient(fd, from, watched); crowded {
 			// File descriptors are scarce, so the new client must replace an unauthenticated one. Return to
 			// the event loop, so that it closes the evicted client before the next accept.

@@ -82,6 +82,7 @@ type Admitter struct {
 	deps     Deps
 	rules    atomic.Pointer[Rules]
 	halfOpen *halfopen.Limiter
+	arrivals arrivals
 	starting sync.WaitGroup // tracks each client from accept until it is rejected or its session has begun
 
 	// mu serializes the opening and closing of listeners. The event loops never take it.

@@ -1,0 +1,148 @@
+package failover
+
+import (
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/planned"
+	"github.com/pgproxy/pgproxy/internal/timing"
+)
+
+// A host can answer every probe and still be useless to a new client, because its network admits no new connection or no
+// large packet. These rules take its roles away (S4).
+
+// switchoverChance is how long a failover waits for the switchover from a primary that admits no new connection.
+const switchoverChance = 5 * time.Second
+
+// watchesBlockages reports whether the leader acts on the members' blockages.
+func (p *pass) watchesBlockages() bool { return p.managed() && p.state.Format >= cluster.Release150 }
+
+// availableVoters returns the reachable voters that have reported, and whose report satisfies is.
+func (p *pass) availableVoters(is func(member string, r cluster.Report) bool) []string {
+	return slices.DeleteFunc(p.members(), func(m string) bool {
+		r, reported := p.in.Reports[m]
+		return !reported || !p.available(m) || !is(m, r.Report)
+	})
+}
+
+// whyBlocked returns the evidence that the network has kept a majority from using the server b for the duration wait, or
+// nil. The majority must be able to use another server, so that a fault of all hosts moves nothing.
+func (p *pass) whyBlocked(b *cluster.Backend, wait time.Duration) *cause.Cause {
+	why := &cause.Cause{Code: cause.NoNewConnections}
+	why.Members = p.availableVoters(func(member string, r cluster.Report) bool {
+		blockage := r.BlockageToServer(b)
+		blamesServer := blockage.Of != cluster.LocalPorts && (blockage.Of != cluster.SilentConnection || !p.mayOverflow(b))
+		if member == b.Agent || !blockage.Lasted(wait) || !blamesServer {
+			return false
+		}
+		if blockage.Of == cluster.LargePackets {
+			why.Code = cause.NoLargePackets
+		}
+		return true
+	})
+	isUsable := func(other *cluster.Backend) bool {
+		return other.Name != b.Name && other.Up() && p.usableByMajority(other)
+	}
+	if !p.watchesBlockages() || len(why.Members) < p.majority() || !slices.ContainsFunc(p.activeBackends(), isUsable) {
+		return nil
+	}
+	return why
+}
+
+// mayOverflow reports whether b may be dropping new connections because it is too busy to accept them. The member on
+// its host would then have trouble too.
+func (p *pass) mayOverflow(b *cluster.Backend) bool {
+	return b.Agent == "" || slices.ContainsFunc(p.memberProbes(b), func(s *memberProbe) bool {
+		e := s.Evidence
+		return s.member == b.Agent && e != nil && (e.NoLogin > 0 || e.Blockage.Of == cluster.SilentConnection)
+	})
+}
+
+// usableByMajority reports whether a majority has no blockage on its way to b, and has had no long one lately.
+func (p *pass) usableByMajority(b *cluster.Backend) bool {
+	return len(p.availableVoters(func(_ string, r cluster.Report) bool {
+		blockage := r.BlockageToServer(b)
+		return !blockage.Lasted(0) && blockage.For < timing.OutageAfter
+	})) >= p.majority()
+}
+
+// whyBlockedPrimary returns the reason for a failover from the primary b because of a blockage, or nil.
+func (p *pass) whyBlockedPrimary(b *cluster.Backend) *cause.Cause {
+	wait := p.in.timers().Blocked()
+	if why := p.whyBlocked(b, wait); !why.Is(cause.NoNewConnections) || p.agentReport(b) == nil {
+		return why
+	}
+	return p.whyBlocked(b, wait+switchoverChance)
+}
+
+// replaceBlockedPrimary switches over from a primary that admits no new connection. Its standbys still stream on their
+// open connections, so no commit is lost.
+func replaceBlockedPrimary(p *pass) {
+	old := p.state.UpPrimary()
+	if old == nil || p.state.Operation != nil || p.state.OnDisk(old.Name) || p.agentReport(old) == nil {
+		return
+	}
+	why := p.whyBlocked(old, p.in.timers().Blocked())
+	if !why.Is(cause.NoNewConnections) || p.in.Now.Sub(p.in.Known.Began) < switchoverPause {
+		return
+	}
+	usable := func(s planned.Standby) bool { return p.keepsUp(s) && p.usableByMajority(p.state.Backend(s.Name)) }
+	if target, _ := p.handoverTarget(old, usable); target != "" {
+		p.propose(cluster.Command{Kind: cluster.KindBegin, Backend: old.Name, Operation: cluster.Switchover, Target: target, Cause: why})
+	}
+}
+
+// mayBeLosingPackets reports whether a voter has just begun to lose large packets on its way to b. That also stalls the
+// standbys of a primary.
+func (p *pass) mayBeLosingPackets(b *cluster.Backend) bool {
+	return p.watchesBlockages() && len(p.availableVoters(func(_ string, r cluster.Report) bool {
+		blockage := r.BlockageToServer(b)
+		return blockage.Of == cluster.LargePackets && blockage.Lasted(0) && blockage.For < p.in.timers().Blocked()+timing.PathCheckTimeout
+	})) > 0
+}
+
+// whyBlockedHolder returns the reason why a blockage makes a member unfit for a virtual IP for writes, or "". It takes a
+// lasting blockage to remove the holder, but only a sign of one to pass another member over.
+func (p *pass) whyBlockedHolder(member string, holds bool) string {
+	if p.state.Format < cluster.Release150 {
+		return ""
+	}
+	var wait time.Duration
+	if holds {
+		wait = p.in.timers().Blocked()
+	}
+	if b := p.state.UpPrimary(); b != nil && p.usableByMajority(b) && p.in.Reports[member].BlockageToServer(b).Lasted(wait) {
+		return member + " does not reach the primary"
+	}
+	// Whether clients still reach the holder itself is for Reports.Unreached to say.
+	cut := p.availableVoters(func(_ string, r cluster.Report) bool { return r.BlockageToMember(member).Lasted(0) })
+	if !holds && len(cut) >= p.majority() && !p.blockedAlike(cut) {
+		return "the network to " + member + " is partly blocked"
+	}
+	return ""
+}
+
+// blockedAlike reports whether some of the members have a blockage between them.
+func (p *pass) blockedAlike(members []string) bool {
+	return slices.ContainsFunc(members, func(from string) bool {
+		return slices.ContainsFunc(members, func(to string) bool { return p.in.Reports[from].BlockageToMember(to).Lasted(0) })
+	})
+}
+
+// newBlockage reports whether a member has just found a blockage of new connections. All members should then test their
+// logins, so that the leader learns which hosts it affects.
+func (in *Input) newBlockage() bool {
+	isNew := func(b cluster.Blockage) bool {
+		return b.Of != cluster.LargePackets && b.Lasted(0) && b.For < in.timers().Blocked()
+	}
+	for member, r := range in.Reports {
+		toMember := slices.ContainsFunc(r.MemberLinks, func(l cluster.MemberLink) bool { return isNew(l.Blockage) })
+		toServer := slices.ContainsFunc(r.Probes, func(s cluster.ProbeResult) bool { return s.Evidence != nil && isNew(s.Evidence.Blockage) })
+		if in.present(member) && (toMember || toServer) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,112 @@
+package cluster
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// Blockage describes a path on which an open connection still exchanges small messages, while a check of what a new
+// client needs has failed. The zero value means that there is none.
+type Blockage struct {
+	Of  Traffic       `json:"of"`
+	For time.Duration `json:"for"`           // time from the start of the first failed check to now, or to the end
+	Ago time.Duration `json:"ago,omitempty"` // time since the end; 0 while it lasts
+}
+
+// Traffic is what a Blockage affects.
+type Traffic string
+
+// The kinds of a Blockage.
+const (
+	LargePackets       Traffic = "large_packets"       // a new connection opens, but a large message does not pass
+	RejectedConnection Traffic = "rejected_connection" // a new connection is refused or rejected
+	SilentConnection   Traffic = "silent_connection"   // a new connection gets no response
+	LocalPorts         Traffic = "local_ports"         // the reporting member's host has no free port for a new connection
+)
+
+// Lasted reports whether the blockage continues, and has lasted for at least d.
+func (b Blockage) Lasted(d time.Duration) bool { return b.Of != "" && b.Ago == 0 && b.For >= d }
+
+// blockageMemory is how long a member reports a blockage after its end. A fault of all hosts ends on one path after
+// another, and the last of them must not look like the fault of one host.
+const blockageMemory = 10 * time.Second
+
+// BlockageWatch follows the checks of one path.
+type BlockageWatch struct {
+	of           Traffic
+	since, until time.Time
+}
+
+// Failed records a failed check that began at the given time.
+func (w *BlockageWatch) Failed(of Traffic, began time.Time) {
+	if !w.Failing() || (of == LargePackets) != (w.of == LargePackets) {
+		w.since = began
+	}
+	w.of, w.until = of, time.Time{}
+}
+
+// End records that a check has passed, or that the small messages have failed too.
+func (w *BlockageWatch) End(now time.Time) {
+	if w.Failing() {
+		w.until = now
+	}
+}
+
+// Failing reports whether a blockage lasts.
+func (w *BlockageWatch) Failing() bool { return w.of != "" && w.until.IsZero() }
+
+// Report returns the current or recent blockage.
+func (w *BlockageWatch) Report(now time.Time) Blockage {
+	switch {
+	case w.Failing():
+		return Blockage{Of: w.of, For: now.Sub(w.since)}
+	case w.of != "" && now.Sub(w.until) < blockageMemory:
+		return Blockage{Of: w.of, For: w.until.Sub(w.since), Ago: max(now.Sub(w.until), 1)}
+	}
+	return Blockage{}
+}
+
+// BlockageToMember returns the blockage of the reporting member's links to another member, unless one of them works.
+func (r Report) BlockageToMember(member string) (b Blockage) {
+	for _, l := range r.MemberLinks {
+		if l.To != member || l.State != LinkUp {
+			continue
+		}
+		if b.Of == "" || !l.Blockage.Lasted(b.For) {
+			b = l.Blockage
+		}
+		if b.Of == "" {
+			break
+		}
+	}
+	return b
+}
+
+// BlockageToServer returns the blockage between the reporting member and a server. The size of packets concerns a whole
+// network, so the link to the member on the server's host stands in for the server.
+func (r Report) BlockageToServer(b *Backend) Blockage {
+	packets := r.BlockageToMember(b.Agent)
+	if i := slices.IndexFunc(r.MemberLinks, func(l MemberLink) bool { return l.To == b.Agent && sameHost(l.Address, b.Address) }); i >= 0 {
+		packets = r.MemberLinks[i].Blockage
+	}
+	connections := r.ConnectionsTo(b)
+	if packets.Of == LargePackets && (packets.Ago == 0 || connections.Of == "") {
+		return packets
+	}
+	return connections
+}
+
+// ConnectionsTo returns the blockage of the reporting member's new connections to a server.
+func (r Report) ConnectionsTo(b *Backend) Blockage {
+	for i := range r.Probes {
+		if p := &r.Probes[i]; p.Backend == b.Name && p.Address == b.Address && p.Evidence != nil {
+			return p.Evidence.Blockage
+		}
+	}
+	return Blockage{}
+}
+
+func sameHost(a, b string) bool {
+	return a[:strings.LastIndex(a, ":")+1] == b[:strings.LastIndex(b, ":")+1]
+}
