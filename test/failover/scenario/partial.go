@@ -104,6 +104,9 @@ func RunPartial(ctx context.Context, cluster *rig.Cluster, c partial.Case, quiet
 	r.wait.Wait()
 	r.logWriter(gaps)
 	errs = append(errs, partial.Reported(gaps, r.mu.statuses), oneServerEach(allRows(r.writers)), r.Panicked())
+	if res.Replaced && c.KeepsPrimary() {
+		errs = append(errs, errors.New("check 2: a link that is only slow or lossy has replaced the primary"))
+	}
 	if res.Healthy {
 		rows := Chaos{Log: log, Asynchronous: c.MayLoseRows(), lost: map[rowKey]bool{}}
 		errs = append(errs, r.checkHistory(ctx, gaps), rows.keepsRows(ctx, r.Run, r.writers))
@@ -142,8 +145,12 @@ func (r *partialRound) prepare(ctx, writing context.Context) error {
 }
 
 func (r *partialRound) startWriter(ctx context.Context, name string, every time.Duration, config func() *pgx.ConnConfig) *ledger.Writer {
+	connect := connectWith(config)
+	if r.c.BreaksNetwork() {
+		connect = demanding(connect)
+	}
 	w := ledger.NewWriter(ledger.Options{
-		Name: fmt.Sprintf("partial-%d-%s", time.Now().UnixNano(), name), Connect: connectWith(config),
+		Name: fmt.Sprintf("partial-%d-%s", time.Now().UnixNano(), name), Connect: connect,
 		Every: every, Timeout: partial.WriterTimeout, SessionRows: sessionRows,
 	})
 	r.writers = append(r.writers, w)

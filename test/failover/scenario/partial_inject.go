@@ -53,6 +53,8 @@ func (r *partialRound) inject(ctx context.Context, f partial.Fault) (repair, err
 		return r.breakDisk(ctx, h, f)
 	case partial.SharedMemory:
 		return deleteSharedMemory(ctx, h)
+	case partial.Network:
+		return breakNetwork(ctx, h, f)
 	case partial.KindUnknown:
 	}
 	panic("BUG: a fault has no kind")

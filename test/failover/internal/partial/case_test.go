@@ -35,6 +35,7 @@ func TestFaultsAreTheWholeProduct(t *testing.T) {
 		Directory:  3 * 3 * 3,
 
 		SharedMemory: 1,
+		Network:      3 * 10,
 	}
 	if !reflect.DeepEqual(count, want) {
 		t.Errorf("faults by kind: %v, want %v", count, want)
@@ -101,7 +102,7 @@ func TestParse(t *testing.T) {
 
 func TestEverySingleFaultHasThePlainBound(t *testing.T) {
 	for _, c := range Singles(1, math.MaxInt) {
-		if d := c.Demand(); d != (Demand{Within: ResumeWithin}) {
+		if d := c.Demand(); d != (Demand{Within: ResumeWithin}) && (!c.BreaksNetwork() || d.Within != BlockedWithin) {
 			t.Errorf("%s: %+v", c, d)
 		}
 	}

@@ -8,6 +8,9 @@ import (
 // ResumeWithin is the time within which writes must resume if no exception applies.
 const ResumeWithin = 20 * time.Second
 
+// BlockedWithin replaces ResumeWithin for a fault of the kind Network.
+const BlockedWithin = 30 * time.Second
+
 // Exception is a situation in which a safety rule of docs/dev/safety.md makes pgproxy wait.
 type Exception struct {
 	Name  string
@@ -56,6 +59,9 @@ type Demand struct {
 
 // Demand returns how soon writes must resume.
 func (c Case) Demand() Demand {
+	if c.BreaksNetwork() {
+		return Demand{Within: BlockedWithin, Why: "S4 blocked"}
+	}
 	if !c.survivable() {
 		return Demand{Why: "no untouched majority reaches an up-to-date server"}
 	}
@@ -70,6 +76,14 @@ func (c Case) Demand() Demand {
 		return d
 	}
 	return Demand{Within: ResumeWithin}
+}
+
+// BreaksNetwork reports whether the case has a fault of the kind Network.
+func (c Case) BreaksNetwork() bool { return c.Faults[0].Kind == Network }
+
+// KeepsPrimary reports whether a change of the primary would be a false alarm.
+func (c Case) KeepsPrimary() bool {
+	return c.Faults[0].Part == Packets || c.Faults[0].Part == Bandwidth
 }
 
 // MayLoseRows reports whether acknowledged rows may be lost. A primary that refuses logins still sends its WAL, so

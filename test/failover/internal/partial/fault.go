@@ -31,6 +31,7 @@ const (
 	Link
 	Directory
 	SharedMemory // the server refuses every login with a system error, and its sessions keep working
+	Network      // only some of a host's packets or connections pass
 )
 
 // These are the values of Fault.Part that the checks or the injection code refer to.
@@ -53,6 +54,10 @@ const (
 	Startup     = "startup"
 	WALSender   = "walsender"
 	WALReceiver = "walreceiver"
+
+	Packets    = "packets-share"
+	Bandwidth  = "bandwidth"
+	LocalPorts = "ports"
 )
 
 // These are the values of Fault.How for directories and links.
@@ -105,6 +110,10 @@ func Faults() []Fault {
 		add(Credential, r, "", []string{Monitor, Replication, Secret}, []string{"wrong"})
 		add(Process, r, "", processes(r), []string{"stopped"})
 		add(Directory, r, "", []string{DataDir, PGData, WAL}, []string{Full, ReadOnly, Stalled})
+		add(Network, r, "", []string{"large-in", "large-out", "new-out"}, []string{"dropped"})
+		add(Network, r, "", []string{"new-in", "new-5432"}, []string{"dropped", "rejected"})
+		add(Network, r, "", []string{Packets}, []string{"lost"})
+		add(Network, r, "", []string{Bandwidth, LocalPorts}, []string{"scarce"})
 		// A filter on the client port blocks all other hosts too. No member could detect a filter that
 		// blocked only the client.
 		add(Link, Client, r, []string{AllPorts, ClientPort}, []string{Requests, Replies})
@@ -137,6 +146,9 @@ func (f Fault) rank() int {
 func compatible(a, b Fault) bool {
 	// A primary that refuses logins is replaced only if its agent and all members confirm that (S4).
 	if a.Kind == SharedMemory || b.Kind == SharedMemory {
+		return false
+	}
+	if a.Kind == Network || b.Kind == Network { // The promise covers the network of one host.
 		return false
 	}
 	samePart := a.Kind == b.Kind && a.Host == b.Host && a.Peer == b.Peer && a.Part == b.Part
