@@ -22,7 +22,7 @@ const (
 )
 
 // finding is a verdict on a backend together with the evidence and the rule that led to it. The rules are the
-// rows of the table in docs/failover.md, S4.
+// rows of the table in docs/failover-details.md, S4.
 type finding struct {
 	verdict verdict
 	cause   *cause.Cause
@@ -81,7 +81,7 @@ type memberView struct {
 }
 
 // find checks the evidence against the failure conditions in order, and returns the finding of the first one
-// that holds. The conditions are the rows of the table in docs/failover.md, S4.
+// that holds. The conditions are the rows of the table in docs/failover-details.md, S4.
 func (e *evidence) find() finding {
 	for _, row := range []func(*evidence) finding{
 		shutDown, noProcess, refusedByTwo, hostLost, hostOff, postmasterStopped, cutOff, admitsNoMember, unansweredProbe, unansweredLogin,

@@ -290,6 +290,10 @@ func drawCommand(t *rapid.T, s *State) Command {
 		c.Phase = Phase(rapid.IntRange(int(PhaseUnknown), int(PhaseConvert)).Draw(t, "phase"))
 	case KindTolerance:
 		c.Tolerance = time.Duration(rapid.IntRange(-1, 2).Draw(t, "tolerance")) * time.Second
+	case KindMaxLoss:
+		c.MaxLoss = time.Duration(rapid.IntRange(-1, 2).Draw(t, "limit")) * time.Minute
+	case KindDamaged:
+		c.Off = rapid.Bool().Draw(t, "off")
 	case KindSilences:
 		c.Silences = rapid.SampledFrom([][]Silence{nil, {{Member: "h1", ID: 1, Kind: SilenceDisk, For: time.Second}}}).Draw(t, "silences")
 	case KindSites:
