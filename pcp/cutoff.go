@@ -125,7 +125,7 @@ func (d *Deps) cutOff() *CutOff {
 }
 
 // respondingMajority returns the voters to which a link of the member self is up, if they and self form a majority of the
-// voters. Otherwise it returns nil. A member whose data_dir takes no writes cannot vote.
+// voters. Otherwise it returns nil. A member whose data_dir is empty or takes no writes cannot vote.
 func (s *WatchdogStatus) respondingMajority(self string) (others []string) {
 	voters, running := 0, 0
 	for _, m := range s.Members {
@@ -135,7 +135,7 @@ func (s *WatchdogStatus) respondingMajority(self string) (others []string) {
 		voters++
 		linked := slices.ContainsFunc(s.Links, func(l cluster.MemberLink) bool { return l.To == m.Name && l.State == cluster.LinkUp })
 		switch {
-		case m.Name == s.Broken:
+		case m.Name == s.Broken || slices.Contains(s.Empty, m.Name):
 		case m.Name == self:
 			running++
 		case linked:

@@ -76,16 +76,18 @@ func TestNoTakeoverWhileMajorityResponds(t *testing.T) {
 	for _, tt := range []struct {
 		name, up string
 		awaited  []string
+		empty    []string
 		want     string
 	}{
 		{name: "a majority", up: "h2 h4", want: "a response from h2 and h4, so a majority"},
 		{name: "a majority that starts", up: "h2 h4", awaited: []string{"h3"}, want: "continues after that wait"},
+		{name: "a majority with a lost data_dir", up: "h2 h4", empty: []string{"h4"}, want: takeover},
 		{name: "half", up: "h2", want: takeover},
 		{name: "half that starts", up: "h2", awaited: []string{"h3"}, want: takeover},
 		{name: "two links to one member", up: "h2 h2", want: takeover},
 		{name: "members without a vote", up: "h2 joining listed", want: takeover},
 	} {
-		status := WatchdogStatus{TakeoverOn: "h2", Awaited: tt.awaited, Members: []MemberStatus{
+		status := WatchdogStatus{TakeoverOn: "h2", Awaited: tt.awaited, Empty: tt.empty, Members: []MemberStatus{
 			{Name: "joining", State: stateUnknown, NoVote: true}, {Name: "listed", State: stateNotMember},
 		}}
 		for _, name := range []string{"h1", "h2", "h3", "h4"} {

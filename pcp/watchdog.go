@@ -135,6 +135,8 @@ type WatchdogStatus struct {
 	Awaited []string // members that may have taken over, and that a starting member waits for
 	// AwaitedSite and TakeoverOn are the values of those fields in CutOff.
 	AwaitedSite, TakeoverOn string
+	// Empty lists the members that respond without a cluster state, while this one has no lease.
+	Empty []string
 	// Links, Interfaces and AddressFaults describe the network of this member. They are known even without a leader.
 	Links         []cluster.MemberLink
 	Interfaces    []cluster.InterfaceFault

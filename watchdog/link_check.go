@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/exhaustion"
 )
 
 // pingRequest is the request that checks a link. net/http responds to it without calling a handler, so it
@@ -113,6 +114,8 @@ func linkFault(err error) string {
 		return "the host name is not resolved"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "connection refused"
+	case exhaustion.NoPorts(err):
+		return exhaustion.PortsText
 	}
 	return faultSilent
 }

@@ -48,6 +48,7 @@ type peers struct {
 	successor atomic.Pointer[string]
 	// survivors has the other members whose hosts are on. Only watchSurvivors writes it.
 	survivors atomic.Pointer[map[string]takeover.Survivor]
+	empty     atomic.Pointer[[]string] // see Watchdog.EmptyMembers
 }
 
 // awaited describes the responses that a starting member waits for.

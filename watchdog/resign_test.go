@@ -1,6 +1,8 @@
 package watchdog
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,6 +29,10 @@ func TestLeaderThatLosesLargeMessagesResigns(t *testing.T) {
 			time.Sleep(time.Minute)
 			if now, _, leads := leader.Leading(); !leads || now != term {
 				t.Errorf("size %d: a minute later, the successor leads = %t in term %d, want term %d", size, leads, now, term)
+			}
+			old.caller.close() // Calls now need a new connection, whose handshake is large.
+			if _, err := old.PlanTakeover(t.Context()); size < 9000 && !strings.Contains(fmt.Sprint(err), "the network blocks") {
+				t.Errorf("size %d: a takeover on the former leader gives %v, want a refusal that names the network", size, err)
 			}
 			report := cluster.Report{MemberLinks: leader.Links()}
 			if b := report.BlockageToMember(old.name); b.Of != cluster.LargePackets || !b.Lasted(time.Minute) {

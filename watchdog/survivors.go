@@ -16,7 +16,7 @@ import (
 // watchSurvivors keeps peers.survivors current while this member has no lease. The other members must be stopped for
 // a takeover, so they have to be asked for the WAL of their stopped servers before (S10).
 func (w *Watchdog) watchSurvivors(ctx context.Context) {
-	if w.cfg.standalone() || w.deps.ProbeAll == nil {
+	if w.cfg.standalone() {
 		return
 	}
 	for {
@@ -26,12 +26,21 @@ func (w *Watchdog) watchSurvivors(ctx context.Context) {
 		case <-time.After(discoverInterval):
 		}
 		var found map[string]takeover.Survivor
+		var empty []string
 		if !time.Now().Before(w.LeaseEnd()) {
-			found = w.findSurvivors(ctx, w.discoverMembers(ctx, helloRequest{}))
+			responses := w.discoverMembers(ctx, helloRequest{})
+			if w.deps.ProbeAll != nil {
+				found = w.findSurvivors(ctx, responses)
+			}
+			empty = slices.DeleteFunc(slices.Collect(maps.Keys(responses)), func(name string) bool { return !responses[name].Empty })
 		}
 		w.peers.survivors.Store(&found)
+		w.peers.empty.Store(&empty)
 	}
 }
+
+// EmptyMembers returns the other members that respond but have no cluster state. It returns nil while this member has a lease.
+func (w *Watchdog) EmptyMembers() []string { return valueOf(&w.peers.empty) }
 
 // findSurvivors returns the other members whose hosts are on. responses has the members that have just responded.
 func (w *Watchdog) findSurvivors(ctx context.Context, responses map[string]memberInfo) map[string]takeover.Survivor {

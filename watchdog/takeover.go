@@ -60,6 +60,12 @@ func (w *Watchdog) PlanTakeover(ctx context.Context) (TakeoverPlan, error) {
 			running = append(running, name)
 		}
 	}
+	own := cluster.Report{MemberLinks: w.Links()}
+	for _, name := range n.others() {
+		if _, responds := others[name]; !responds && own.BlockageToMember(name).Lasted(0) {
+			return TakeoverPlan{}, fmt.Errorf("pgproxy is running on %s, but the network blocks large packets or new connections; repair it, or stop pgproxy there", name)
+		}
+	}
 	if len(running) > 0 && err == nil && seen != nil {
 		if best := s.BestHost(seen); slices.Contains(running, best) {
 			return TakeoverPlan{}, fmt.Errorf("pgproxy is running on %s; take over on %s, after you have stopped pgproxy on all other hosts", strings.Join(running, " and "), best)

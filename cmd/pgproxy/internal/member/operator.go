@@ -236,6 +236,7 @@ func (s *stack) fault() string {
 func (s *stack) watchdogStatus(ctx context.Context) pcp.WatchdogStatus {
 	status := s.watchdog.Status(ctx)
 	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, Links: s.watchdog.Links(), Awaited: status.Awaited}
+	out.Empty = s.watchdog.EmptyMembers()
 	out.AwaitedSite, out.TakeoverOn = status.AwaitedSite, s.watchdog.TakeoverHost(s.monitor.Observations())
 	out.AddressFaults = s.addressFaults()
 	if s.cfg.Watchdog != nil {
