@@ -651,8 +651,8 @@ suites:
       internal/cluster/logical... pcp/slots.go
     uses: $chaos
     steps:
-      - {test: test/failover, run: ^TestProtectedSlot, flags: -parallel 1, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-17/bin}
-      - {test: test/failover, run: ^TestProtectedSlot, flags: -parallel 1, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin}
+      - {test: test/failover, run: ^TestProtectedSlot, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-17/bin}
+      - {test: test/failover, run: ^TestProtectedSlot, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin}
       - shell: >-
           for installation in three/strict/subscriber-17 witness/on/subscriber-18; do
           make chaos CHAOS="-installation $installation -seed 1 -rounds 20

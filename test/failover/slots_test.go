@@ -174,7 +174,6 @@ func TestLossOfSlot(tt *testing.T) {
 // TestProtectedSlotsSurvive follows two consumers through a frozen standby, a switchover and a rolling restart. The
 // operator has given all servers the same synchronized_standby_slots, which is right only while h1 is the primary.
 func TestProtectedSlotsSurvive(tt *testing.T) {
-	tt.Parallel()
 	t := startProtectedTest(tt, rig.Options{
 		Sections: synchronousFailover("on, logical_slots: all"), Settings: map[string]string{"synchronized_standby_slots": "pgproxy_h2,pgproxy_h3"},
 	})
@@ -277,7 +276,6 @@ func (t *slotsTest) alter(h *rig.Host, change string) {
 
 // TestProtectedSlotAhead lets the consumers receive commits that no standby has, and then loses the primary.
 func TestProtectedSlotAhead(tt *testing.T) {
-	tt.Parallel()
 	t := startProtectedTest(tt, rig.Options{Sections: synchronousFailover("off, logical_slots: all")})
 	h1 := t.in.Host("h1")
 	t.startConsumers()
@@ -336,7 +334,6 @@ func (t *slotsTest) createUnread(primary *rig.Host, name string) {
 
 // TestProtectedSlotUnread checks the agents' settings and promote, with slots whose copies never become ready.
 func TestProtectedSlotUnread(tt *testing.T) {
-	tt.Parallel()
 	t := startProtectedTest(tt, rig.Options{Servers: 2, Witness: true})
 	h1, h2 := t.in.Host("h1"), t.in.Host("h2")
 	t.awaitHealthy(h1)

@@ -43,7 +43,6 @@ func TestAbsentStandbyFillsNoDisk(tt *testing.T) {
 // TestProtectedSlotsOnSmallDisks loses a holder of logical slots in the same way. The slots must stay protected by the
 // other standby.
 func TestProtectedSlotsOnSmallDisks(tt *testing.T) {
-	tt.Parallel()
 	t := startProtectedTest(tt, smallDisks("on, logical_slots: all"))
 	h1 := t.in.Host("h1")
 	t.startConsumers()
