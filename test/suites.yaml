@@ -38,7 +38,7 @@ names:
     failover failover/internal/plan internal/cluster internal/cause internal/planned internal/takeover internal/timing watchdog/lease
   members: >-
     cmd/pgproxy/internal/member watchdog watchdog/vip health internal/identity internal/outcome internal/pgprobe
-    internal/hostnames internal/suspend
+    internal/dialfault internal/hostnames internal/suspend
   agent: >-
     failover/agent/... internal/atomicfile internal/claim internal/keepalive internal/libpq internal/pgconf
     internal/pgdata internal/pgproc internal/pgwal internal/readiness internal/run internal/volumes
