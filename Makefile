@@ -203,7 +203,7 @@ bench: build ## run a benchmark: OF=proxy (the default), OF=failover, OF=clients
 RUNCHAOS = $(COMPILE) go run ./test/failover/chaos -bin bin
 chaos: build ## inject faults into drawn installations and check the safety rules
 	@scripts/install-deps.sh failover
-	$(RUNCHAOS) $(or $(CHAOS),-installations 5 -crowds 1 -silences 3 -busy 2)
+	$(RUNCHAOS) $(or $(CHAOS),-installations 5 -crowds 1 -silences 3 -busy 2 -power 2)
 	$(if $(CHAOS),,TMPDIR="$$(scripts/temporary-directory.sh)" $(RUNCHAOS) -singles 30 -pairs 12 -for 10m)
 
 docs: ## regenerate the reference pages of the manual

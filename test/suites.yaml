@@ -284,7 +284,7 @@ suites:
   - name: failover
     about: common and rare failures on three hosts
     stage: release
-    takes: 8m
+    takes: 9m
     needs: build deps-failover
     folders: $decisions $members $agent
     steps:
@@ -388,6 +388,7 @@ suites:
       - {shell: make chaos CHAOS='-seed 1 -installation fence/own-files -faults host-lost@primary', with: [memory, parallel]}
       - shell: make chaos CHAOS='-seed 1 -installation witness/strict/three-networks -faults disk-restored@primary,reload'
         with: [memory, parallel]
+      - {shell: make chaos CHAOS='-seed 1 -installation three/off -faults standby-first/standby-missing', with: [memory, parallel]}
       - {shell: make chaos CHAOS='-singles 3 -pairs 1 -parallel 2 -seed 1', with: [memory, parallel]}
 
   - name: epoll-races
@@ -631,6 +632,15 @@ suites:
       - shell: make chaos CHAOS='-for 2m -seed 1 -clocks=false -async'
       - shell: make chaos CHAOS='-day -clocks=false -rounds 10 -seed 1'
       - shell: make chaos CHAOS='-crowds 1 -silences 3 -seed 1'
+
+  - name: power
+    about: power cuts of all hosts that drop unsynced writes, with staggered and slow starts
+    stage: change
+    takes: 18m
+    folders: $decisions $members $agent
+    uses: $chaos
+    steps:
+      - {shell: make chaos CHAOS='-power 4 -seed 1 -keep-going', with: [memory]}
 
   - name: busy
     about: operations and crashes with slow checkpoints, replay and recovery

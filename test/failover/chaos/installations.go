@@ -21,7 +21,7 @@ type siteFlags struct {
 	count, from  int
 	crowds       int
 	silences     int
-	busy         int
+	busy, power  int
 	name, faults string
 	tolerance    string
 }
@@ -31,17 +31,18 @@ func (f *siteFlags) register() {
 	flag.IntVar(&f.crowds, "crowds", 0, "number of further installations to draw, in which a crowd of TLS clients meets -rounds overloads (3 if omitted)")
 	flag.IntVar(&f.silences, "silences", 0, "number of further installations to draw, in which hosts fall silent -rounds times (7 if omitted)")
 	flag.IntVar(&f.busy, "busy", 0, "number of further installations to draw, in which -rounds operations and crashes meet slow disks or 500 sessions (4 if omitted)")
+	flag.IntVar(&f.power, "power", 0, "number of further installations to draw, in which all hosts lose power and return -rounds times (4 if omitted)")
 	flag.StringVar(&f.tolerance, "tolerance", "", "with -installation, the value of failover.tolerance, such as 0s or 10s")
 	flag.IntVar(&f.from, "from", 1, "the number of the first drawn installation to run")
 	flag.StringVar(&f.name, "installation", "", "one installation to run with -faults, such as fence/strict/own-files")
-	flag.StringVar(&f.faults, "faults", "", "with -installation, the comma-separated faults of its rounds, each as NAME, NAME@primary, NAME@standby, a silence such as blackout@all:2s or a busy round such as slow-replay+promote; with -rounds, the faults to draw from")
+	flag.StringVar(&f.faults, "faults", "", "with -installation, the comma-separated faults of its rounds, each as NAME, NAME@primary, NAME@standby, a silence such as blackout@all:2s, a busy round such as slow-replay+promote or a power cut such as staggered/primary-late; with -rounds, the faults to draw from")
 }
 
 func (f *siteFlags) selected() bool { return *f != siteFlags{from: 1} }
 
 // plans returns the installations that the flags select.
 func (f *siteFlags) plans(seed uint64, rounds int) (_ []site.Plan, err error) {
-	allowed := " seed bin logs all-logs n keep-going installations crowds silences busy from rounds "
+	allowed := " seed bin logs all-logs n keep-going installations crowds silences busy power from rounds "
 	if f.name != "" {
 		allowed = " seed bin logs all-logs n installation tolerance faults rounds "
 	}
@@ -62,7 +63,7 @@ func (f *siteFlags) plans(seed uint64, rounds int) (_ []site.Plan, err error) {
 			faults = site.DrawFaults(seed, rounds, faults)
 		}
 		return []site.Plan{{Site: s, Faults: faults, Tolerance: f.tolerance}}, err
-	case min(f.count, f.crowds, f.silences, f.busy) < 0 || f.from < 1 || f.from > f.count+f.crowds+f.silences+f.busy:
+	case min(f.count, f.crowds, f.silences, f.busy, f.power) < 0 || f.from < 1 || f.from > f.count+f.crowds+f.silences+f.busy+f.power:
 		return nil, errors.New("the number of installations must be positive, and -from must be between 1 and that number")
 	}
 	return slices.Concat(
@@ -70,6 +71,7 @@ func (f *siteFlags) plans(seed uint64, rounds int) (_ []site.Plan, err error) {
 		site.DrawCrowds(seed, f.crowds, cmp.Or(rounds, len(site.Overloads))),
 		site.DrawSilences(seed, f.silences, cmp.Or(rounds, site.SilenceRounds)),
 		site.DrawBusy(seed, f.busy, cmp.Or(rounds, site.BusyRounds)),
+		site.DrawPowerCuts(seed, f.power, cmp.Or(rounds, site.PowerRounds)),
 	), nil
 }
 

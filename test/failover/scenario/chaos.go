@@ -36,7 +36,8 @@ import (
 //  8. No pgproxy process panics or leaks memory, file descriptors or goroutines of disconnected clients.
 //
 // Rule 21 applies to every round too: no server goes through crash recovery or is rebuilt, unless a fault or a command
-// justifies that for its host.
+// justifies that for its host. So does rule 25: unless an operator accepts the loss, the rows that an asynchronous
+// failover loses span at most failover.max_loss.
 //
 // If Day is set, three more rules apply:
 //  9. An outside WAL receiver that uses a backend's name confirms no commit, and status reports everything
@@ -67,6 +68,7 @@ type Chaos struct {
 	idle    map[int]usage    // resource usage of each pgproxy process when first seen without clients, by process ID
 	writers []*ledger.Writer // the writers of all rounds so far
 	lost    map[rowKey]bool  // the rows lost in asynchronous failovers
+	maxLoss time.Duration    // failover.max_loss
 
 	outsiders outsiders // hosts outside the cluster; used only if Day is set
 	onlyWorks []fault   // the kinds of work that OnlyWorks has selected
@@ -79,11 +81,14 @@ type Chaos struct {
 	harm      error         // the violations of rule 20 so far
 }
 
+// defaultMaxLoss is the default of failover.max_loss.
+const defaultMaxLoss = time.Minute
+
 // NewChaos returns a Chaos for the given seed. It draws from the faults named in only, or from all faults if
 // only is empty.
 func NewChaos(seed uint64, only []string, log func(format string, args ...any)) (*Chaos, error) {
 	source := rand.NewPCG(seed, 0)
-	c := &Chaos{Log: log, source: source, random: rand.New(source), idle: map[int]usage{}, lost: map[rowKey]bool{}}
+	c := &Chaos{Log: log, source: source, random: rand.New(source), idle: map[int]usage{}, lost: map[rowKey]bool{}, maxLoss: defaultMaxLoss}
 	var all []string
 	for _, f := range faults {
 		if all = append(all, f.name); len(only) == 0 || slices.Contains(only, f.name) {
@@ -115,6 +120,11 @@ func (c *Chaos) Prepare(ctx context.Context, cluster *rig.Cluster) error {
 	if c.plan != nil {
 		if err := c.prepareSite(ctx, cluster); err != nil {
 			return err
+		}
+		if hasPowerCut(*c.plan) {
+			if err := checkpointAll(ctx, cluster); err != nil {
+				return err
+			}
 		}
 		return c.prepareConsumers(ctx, cluster)
 	}
@@ -422,6 +432,9 @@ func (c *Chaos) keepsRows(ctx context.Context, r *Run, writers []*ledger.Writer)
 		mayLose := c.mayLoseRows(r) || strings.HasSuffix(w.Name(), commitsLocally)
 		if mayLose && len(a.Lost) > 0 && lostWithReason(a.Lost, r.At, timelines(writers)) {
 			c.Log("  %d rows of %s are lost, acknowledged within %.1f s", len(a.Lost), w.Name(), a.Lost[len(a.Lost)-1].Done.Sub(a.Lost[0].Done).Seconds())
+			if c.Asynchronous && (r.operator == nil || !r.operator.acceptedLoss) {
+				errs = append(errs, checkSpan(a.Lost, c.maxLoss))
+			}
 			for _, row := range a.Lost {
 				c.lost[keyOf(row)] = true
 			}

@@ -31,22 +31,24 @@ import (
 //  20. A silence that pgproxy must tolerate does none of that either, and no client on the primary gets an error.
 //
 // A busy round with many sessions also checks rule 22: none gets SQLSTATE 53300, none ends while its pgproxy runs, and
-// none gets any error from a planned change.
+// none gets any error from a planned change. A round with power cuts also checks rule 24: no acknowledged row is lost if
+// the primary's host returns in time.
 func NewSiteChaos(seed uint64, plan site.Plan, log func(format string, args ...any)) (*Chaos, error) {
 	known := slices.Concat(Menu(plan.Site))
 	for _, entry := range plan.Faults {
 		_, noSilence := site.ParseSilence(entry)
 		_, notBusy := site.ParseBusy(entry)
+		_, noPowerCut := site.ParsePowerCut(entry)
 		if notBusy == nil && !plan.Site.SuitsBusy() {
 			return nil, fmt.Errorf("fault %s: docs/dev/testing.md lists the installations for busy rounds, and %s is not one", entry, plan.Site)
 		}
-		if noSilence == nil || notBusy == nil || slices.Contains(site.Overloads, entry) {
+		if noSilence == nil || notBusy == nil || noPowerCut == nil || slices.Contains(site.Overloads, entry) {
 			continue
 		}
 		name, role, _ := strings.Cut(entry, "@")
 		if !slices.Contains(known, name) || !slices.Contains([]string{"", "primary", "standby"}, role) {
-			return nil, fmt.Errorf("fault %s: want one of %s, optionally followed by @primary or @standby, or one of %s; %w; %w",
-				entry, strings.Join(known, ", "), strings.Join(site.Overloads, ", "), noSilence, notBusy)
+			return nil, fmt.Errorf("fault %s: want one of %s, optionally followed by @primary or @standby, or one of %s; %w; %w; %w",
+				entry, strings.Join(known, ", "), strings.Join(site.Overloads, ", "), noSilence, notBusy, noPowerCut)
 		}
 	}
 	c, err := NewChaos(seed, nil, log)
@@ -58,6 +60,9 @@ func NewSiteChaos(seed uint64, plan site.Plan, log func(format string, args ...a
 	}
 	c.source.Seed(seed, uint64(crc32.ChecksumIEEE([]byte(plan.Site.String()))))
 	c.plan, c.key = &plan, newDifferingKey(plan.Site)
+	if hasPowerCut(plan) {
+		c.maxLoss = shortMaxLoss
+	}
 	c.Asynchronous = plan.Site[site.Synchronous] == "off"
 	return c, errors.Join(c.Omit(ClockSteps), c.Omit(promotedByHand)) // c.faults supplies the second fault of a round
 }
@@ -68,6 +73,10 @@ func (c *Chaos) Options() rig.Options {
 	o.Tolerance = c.plan.Tolerance
 	if hasBusyRound(*c.plan) {
 		o.SlowDisks, o.Watched, o.Settings = true, true, map[string]string{"max_connections": fmt.Sprint(manySessions + 200)}
+	}
+	if hasPowerCut(*c.plan) {
+		o.SlowDisks = true
+		o.Sections = strings.Replace(o.Sections, "failover: {", fmt.Sprintf("failover: {start_wait: %v, max_loss: %v, ", shortStartWait, c.maxLoss), 1)
 	}
 	if o.TLS = hasCrowd(*c.plan); o.TLS {
 		if !strings.Contains(o.Sections, "pool: {") {
@@ -156,6 +165,9 @@ func (c *Chaos) drawForSite(ctx context.Context, r *Run, number int) []injection
 	}
 	if planned, err := site.ParseBusy(name); err == nil {
 		return []injection{c.drawBusy(t, planned)}
+	}
+	if planned, err := site.ParsePowerCut(name); err == nil {
+		return []injection{c.drawPowerCut(t, planned)}
 	}
 	if role == "standby" || role == "" && (c.random.IntN(2) == 0 || name == "promote" || name == "recover") {
 		t.host, t.other = t.other, t.host
