@@ -1,7 +1,7 @@
 # The targets that test/suites.yaml names under "needs". Each installs, downloads or builds only what is missing.
 
 .PHONY: epoll-tool release-tools race-build other-versions \
-	$(addsuffix -deps,packages major lives hooks tools pacemaker patroni kubernetes extensions frameworks regress conversion)
+	$(addsuffix -deps,packages major lives hooks automation tools pacemaker patroni kubernetes extensions frameworks regress conversion)
 
 deps-%:
 	@scripts/install-deps.sh $*
@@ -74,3 +74,11 @@ regress-deps: deps-regress
 # The suite is that of the oldest server in the test, because a newer one has scripts that crash it.
 conversion-deps: major-deps deps-regress
 	scripts/regression-suite.sh bin/regression-oldest bin/debian
+
+# The Debian system on which docs/automation.md is tested. cloud-init is off, and can read only local data.
+automation-deps:
+	scripts/clean-debian.sh bin/debian-automation ansible-core ansible-lint python3-apt openssh-client openssh-server cloud-init \
+		gnupg apt-utils rpm createrepo-c
+	touch bin/debian-automation/etc/cloud/cloud-init.disabled
+	echo 'datasource_list: [NoCloud]' >bin/debian-automation/etc/cloud/cloud.cfg.d/90-local.cfg
+	rm -rf bin/debian-automation/etc/apt/sources.list bin/debian-automation/usr/share/doc/git # its Go example would become a package of this module

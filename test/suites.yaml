@@ -43,7 +43,7 @@ names:
     failover/agent/... internal/atomicfile internal/claim internal/keepalive internal/libpq internal/pgconf
     internal/pgdata internal/pgproc internal/pgwal internal/readiness internal/run internal/volumes
   disk: failover/drbd internal/diskowner
-  setup: cmd/pgproxy/internal/setup internal/hbablock internal/invite
+  setup: cmd/pgproxy/internal/setup internal/founding internal/hbablock internal/invite
   operator: >-
     cmd/pgproxy cmd/pgproxy-pcp configs pcp/... internal/diagnosis internal/hook internal/public internal/secretfile
   basics: >-
@@ -111,7 +111,7 @@ suites:
     steps:
       - test: >-
           watchdog proxy/session proxy/pool proxy/internal/... configs/... failover failover/internal/plan watchdog/lease
-          internal/archtest internal/cluster/... internal/hook internal/identity internal/invite internal/outcome
+          internal/archtest internal/cluster/... internal/founding internal/hook internal/identity internal/invite internal/outcome
           internal/patroni internal/pgwire internal/planned internal/public internal/readiness internal/takeover internal/timing test/suites
         with: [short]
 
@@ -339,7 +339,16 @@ suites:
     needs: build major-deps hooks-deps tools-deps
     folders: $setup $packaging internal/hook scripts/sign-release.sh
     steps:
-      - {test: test/packages, skip: ^TestMonth|^TestFrom|^TestMajor|^TestLives|^TestActs$}
+      - {test: test/packages, skip: ^TestMonth|^TestFrom|^TestMajor|^TestLives|^TestActs$|^TestForm|^TestAutomation}
+
+  - name: automation
+    about: pgproxy form on booted hosts, by hand, with Ansible and with cloud-init
+    stage: release
+    takes: 7m
+    needs: build packages-deps automation-deps
+    folders: $setup deploy/ansible/...
+    steps:
+      - {test: test/packages, run: ^TestForm|^TestAutomation}
 
   - name: restores
     about: drawn restores with pgBackRest, Barman and pg_basebackup, on PostgreSQL 13 to 19

@@ -22,6 +22,7 @@ func commands() []*cobra.Command {
 		newSetupSQLCommand(),
 		newKeygenCommand(),
 		newJoinCommand(),
+		newFormCommand(),
 		newLeaveCommand(),
 		newServerCommand(),
 		newRestoreCommand(),
@@ -35,7 +36,7 @@ func commands() []*cobra.Command {
 
 // tasks lists the groups of the help text, in the order in which a new user needs them, and their commands.
 var tasks = []struct{ title, commands string }{
-	{"Set up a cluster:", "init join status token"},
+	{"Set up a cluster:", "init join form status token"},
 	{"Look at the cluster:", "nodes watchdog health events history sessions pools routing slots report"},
 	{"Make planned changes:", "config promote restart detach attach vip pause resume failover kill upgrade leave"},
 	{"Repair the cluster:", "recover restore adopt takeover"},

@@ -45,26 +45,37 @@ If "pgproxy status" notes that an earlier release has set up the cluster, run th
 			if update {
 				return runUpdate(cmd, &c.Dialog)
 			}
-			c.VIPs = slices.DeleteFunc(c.VIPs, func(address string) bool { return address == "" })
-			c.RolesSQL = setupSQL(c.MonitorUser) + replicationSQL(c.ReplicationUser)
-			c.TriggerSQL, c.Secret = triggerSQL(c.MonitorUser), newSecret()
+			completeInit(&c)
+			c.Secret = newSecret()
 			return c.Run(cmd.Context())
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringArrayVar(&c.VIPs, "vip", nil, "virtual IP for clients: an unused address in this host's subnet, such as 10.77.0.100/24; can be repeated")
-	flags.StringVarP(&c.ConfigFile, "config", "c", "", "file with further keys for pgproxy.yaml")
 	flags.BoolVar(&update, "update", false, "give this host of a cluster from an earlier pgproxy init the server's rules, TLS and the systemd drop-ins")
-	flags.StringVar(&c.Name, "name", "", "name of this host in the cluster; the default is the host name without its domain")
 	flags.StringVar(&c.Site, "site", "", "name of this host's data center, if the cluster will span several")
 	flags.StringVar(&c.Address, "address", "", "IP address at which the other hosts reach this one; the default is the one in the subnet of --vip, or the only one")
 	flags.StringVar(&c.Interface, "interface", "", "network interface for the virtual IP; the default is the one in its subnet")
+	addInitFlags(flags, &c)
+	return withDialog(cmd, &c.Dialog)
+}
+
+// addInitFlags defines the flags that pgproxy init and form share.
+func addInitFlags(flags *pflag.FlagSet, c *setup.Init) {
+	flags.StringArrayVar(&c.VIPs, "vip", nil, "virtual IP for clients: an unused address in this host's subnet, such as 10.77.0.100/24; can be repeated")
+	flags.StringVarP(&c.ConfigFile, "config", "c", "", "file with further keys for pgproxy.yaml")
+	flags.StringVar(&c.Name, "name", "", "name of this host in the cluster; the default is the host name without its domain")
 	flags.StringSliceVar(&c.Allow, "allow", nil, "further network of later hosts, such as 10.78.0.0/24; can be repeated")
 	flags.BoolVar(&c.Synchronous, "synchronous", false, "let commits wait for a standby, so that a failover loses none (failover.synchronous: on)")
 	flags.StringVar(&c.MonitorUser, "monitor-user", "pgproxy", "name of the new monitor role")
 	flags.StringVar(&c.ReplicationUser, "replication-user", "repl", "name of the new replication role")
 	c.Server.AddFlags(flags)
-	return withDialog(cmd, &c.Dialog)
+}
+
+// completeInit derives the fields that depend on those flags.
+func completeInit(c *setup.Init) {
+	c.VIPs = slices.DeleteFunc(c.VIPs, func(address string) bool { return address == "" })
+	c.RolesSQL = setupSQL(c.MonitorUser) + replicationSQL(c.ReplicationUser)
+	c.TriggerSQL = triggerSQL(c.MonitorUser)
 }
 
 // runUpdate runs pgproxy init --update, which takes everything else from pgproxy.yaml.

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io/fs"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/founding"
 )
 
 // These errors describe why a host cannot join. The errors of Client wrap them.
@@ -99,6 +101,8 @@ type Preview struct {
 	ClientPorts []string `json:"client_ports,omitempty"`
 	// Dialed has the error of the connection to each address of Host.Dial, or "" if that has succeeded.
 	Dialed map[string]string `json:"dialed,omitempty"`
+	// Candidate is the only field in the response of a host that runs pgproxy form, and belongs to no cluster yet.
+	Candidate *founding.Statement `json:"candidate,omitempty"`
 }
 
 // Member is a member of the cluster.

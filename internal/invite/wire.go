@@ -53,6 +53,12 @@ func (r *refusal) Error() string { return r.Text }
 
 func (r *refusal) Unwrap() error { return codes[r.Code] }
 
+// IsRefusal reports whether an error of Client is the response of a member that has proved that it knows the token.
+func IsRefusal(err error) bool {
+	_, ok := errors.AsType[*refusal](err)
+	return ok
+}
+
 var codes = map[string]error{
 	"expired": ErrExpired, "used": ErrUsed, "name_taken": ErrNameTaken, "old_cluster": ErrOldCluster, "unavailable": ErrUnavailable,
 }

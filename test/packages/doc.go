@@ -3,6 +3,7 @@
 // covers:
 //   - installing the deb with the commands in the README, and removing it;
 //   - pgproxy init, join and leave with the commands in the README;
+//   - pgproxy form, the Ansible role and the user data for cloud-init of docs/automation.md;
 //   - the ten steps of docs/installation-by-hand.md on three hosts;
 //   - upgrading those hosts while a client writes;
 //   - the routine tasks of docs/administration.md, with the commands of the manual, while a client writes;

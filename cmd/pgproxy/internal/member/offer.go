@@ -16,6 +16,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/founding"
 	"github.com/pgproxy/pgproxy/internal/hbablock"
 	"github.com/pgproxy/pgproxy/internal/invite"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -33,6 +34,10 @@ func (m *member) offer(ctx context.Context, h invite.Host, o *invite.Offer) erro
 	}
 	if m.reloader == nil {
 		return errors.New("this member has no configuration file")
+	}
+	// The founder may still restart its server, which would make a join fail.
+	if _, err := os.Lstat(filepath.Join(filepath.Dir(m.reloader.path), filepath.Base(founding.PromiseFile))); err == nil && len(o.Members) == 1 {
+		return fmt.Errorf("%w: pgproxy form has not finished on %s; if it was interrupted, run it again there", invite.ErrUnavailable, m.cfg.Name)
 	}
 	if err := offerConfig(m.reloader.path, h, o); err != nil {
 		return fmt.Errorf("%s: %w", m.cfg.Name, err)

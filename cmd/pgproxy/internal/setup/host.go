@@ -44,7 +44,7 @@ func checkHost() error {
 	return nil
 }
 
-// Lock calls checkHost, and keeps a second init, join, leave or restore from running at the same time. Call it before
+// Lock calls checkHost, and keeps a second init, join, form, leave or restore from running at the same time. Call it before
 // inspecting the host. The lock also ends with the process.
 //
 // Lock also sets the umask, because the service must be able to read what these commands and their programs create.
@@ -59,7 +59,7 @@ func Lock() (unlock func(), err error) {
 	}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("another pgproxy init, join, leave or restore is running on this host: lock %s: %w", lockFile, err)
+		return nil, fmt.Errorf("another pgproxy init, join, form, leave or restore is running on this host: lock %s: %w", lockFile, err)
 	}
 	return func() { f.Close() }, nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/founding"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/watchdog"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
@@ -51,6 +52,14 @@ func (c *Init) Run(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
+	if exists(founding.PromiseFile) {
+		return fmt.Errorf("pgproxy form has not finished on this host; run it again, or delete %s if it has been given up on all hosts", founding.PromiseFile)
+	}
+	return c.run(ctx)
+}
+
+// run is like Run, for a caller that has the lock.
+func (c *Init) run(ctx context.Context) error {
 	written := readText(ConfigFile)
 	if exists(ConfigFile) && !strings.HasPrefix(written, initHeader) {
 		return fmt.Errorf("this host is already set up: %s exists, and pgproxy init did not write it; to add a host to its cluster, run pgproxy token", ConfigFile)
@@ -188,6 +197,9 @@ func (c *Init) restartUnderAgent(unit, backend string) Step {
 			})
 			if err != nil {
 				c.Printf("Warning: %v. Run pgproxy restart before the next update of PostgreSQL.\n", err)
+			} else {
+				// The unit's stop command has found no server, so systemd would call the host degraded. An unloaded unit has not failed.
+				_, _ = Systemctl(ctx, "reset-failed", unit)
 			}
 			return ctx.Err()
 		},

@@ -102,6 +102,12 @@ func (c *Init) readKeys() (g givenKeys, err error) {
 	return g, errors.Join(faults...)
 }
 
+// memberPort returns the port on which the members listen.
+func (g givenKeys) memberPort() string {
+	_, port, _ := net.SplitHostPort(g.keys.text("watchdog.listen"))
+	return cmp.Or(port, invite.DefaultPort)
+}
+
 // describe returns the text of a fault in the generated file. It has a position only if the operator's file has the fault.
 func (g givenKeys) describe(f configs.Fault) string {
 	if g.parsed != nil {
@@ -141,11 +147,7 @@ func (c *Init) configuration(h firstHost, s *Server, given givenKeys) (mapping, 
 			return nil, nil, fmt.Errorf("%s: backends[0].%s has the port %s, but the server runs on port %d", c.ConfigFile, key, port, s.Port)
 		}
 	}
-	_, port, err := net.SplitHostPort(given.keys.text("watchdog.listen"))
-	if err != nil {
-		port = invite.DefaultPort
-	}
-	own := memberEntry(h.name, withSource([]netip.Addr{h.address}, address), port).merge(given.keys.first("watchdog.members"))
+	own := memberEntry(h.name, withSource([]netip.Addr{h.address}, address), given.memberPort()).merge(given.keys.first("watchdog.members"))
 	listen := own.text("address")
 	if _, port, _ := net.SplitHostPort(listen); len(own.addresses()) > 1 {
 		listen = "*:" + port

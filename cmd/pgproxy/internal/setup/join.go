@@ -118,8 +118,14 @@ func (c *Join) Run(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
+	return c.run(ctx, client)
+}
+
+// run is like Run, for a caller that has the lock. It ignores Member and Token.
+func (c *Join) run(ctx context.Context, client *invite.Client) error {
 	j := &joining{Join: c, client: client}
-	if err := j.loadProgress(); err != nil {
+	err := j.loadProgress()
+	if err != nil {
 		return err
 	}
 	plan := Plan{Heading: "This host has already been prepared as " + c.Role.Name + ". The remaining steps are:"}
@@ -137,6 +143,9 @@ func (c *Join) Run(ctx context.Context) error {
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err
 	}
+	if err := forgetPromise(); err != nil {
+		return err
+	}
 	c.conclude("\n%s has joined the cluster. To see the cluster, run: sudo pgproxy status\n", c.Role.Name)
 	if p, err := j.currentCluster(ctx); err != nil {
 		c.Printf("Warning: cannot tell which losses the cluster survives: %v\n", err)
@@ -152,7 +161,7 @@ func (c *Join) Run(ctx context.Context) error {
 // loadProgress reads the record of an earlier run. Without one, the host must not belong to a cluster.
 func (j *joining) loadProgress() error {
 	if exists(leavingFile) {
-		return errors.New("pgproxy leave was interrupted on this host; run it again first")
+		return errLeaving
 	}
 	data, err := callAs(controller(joinFile), os.ReadFile, joinFile)
 	if err == nil {

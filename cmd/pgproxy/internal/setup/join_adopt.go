@@ -82,14 +82,16 @@ func leadsToPrimary(ctx context.Context, host string, p *invite.Preview) bool {
 		address, _, _ := strings.Cut(v, "/")
 		known = append(known, address)
 	}
-	resolve := func(name string) []string {
-		addresses, _ := net.DefaultResolver.LookupHost(ctx, name) // An unknown name matches nothing.
-		return addresses
-	}
-	theirs := resolve(host)
+	theirs := resolveHost(ctx, host)
 	return slices.ContainsFunc(known, func(name string) bool {
-		return slices.ContainsFunc(resolve(name), func(address string) bool { return slices.Contains(theirs, address) })
+		return slices.ContainsFunc(resolveHost(ctx, name), func(address string) bool { return slices.Contains(theirs, address) })
 	})
+}
+
+// resolveHost returns the IP addresses of a host. An unknown name has none.
+func resolveHost(ctx context.Context, name string) []string {
+	addresses, _ := net.DefaultResolver.LookupHost(ctx, name)
+	return addresses
 }
 
 // ruleDifferences returns lines for the plan if a standby has other HBA rules than the primary.

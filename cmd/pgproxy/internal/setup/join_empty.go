@@ -54,7 +54,10 @@ func isEmptyDirectory(path string) bool {
 
 // checkUnused returns an error unless the local data directory is missing, empty, or holds nothing but what
 // initdb has created. It changes nothing, and does not start the server.
-func checkUnused(ctx context.Context, s *Server) error {
+func checkUnused(ctx context.Context, s *Server) error { return refuseData(s, signOfUse(ctx, s)) }
+
+// signOfUse returns the reason for the error of checkUnused, or nil.
+func signOfUse(ctx context.Context, s *Server) error {
 	if isEmptyDirectory(s.DataDirectory) {
 		return nil
 	}
@@ -66,7 +69,7 @@ func checkUnused(ctx context.Context, s *Server) error {
 	default:
 		err = during(ctx, "examining a copy of "+s.DataDirectory, func() error { return checkUnusedCopy(ctx, s) })
 	}
-	return refuseData(s, err)
+	return err
 }
 
 // refuseData explains a reason why the data directory may be in use. It returns nil if the reason is nil.

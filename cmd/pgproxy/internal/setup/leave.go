@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/founding"
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
@@ -22,6 +23,8 @@ const (
 	// leavingFile is the name of the configuration file from the removal of the member until the end of leave.
 	leavingFile = ConfigFile + ".leaving"
 )
+
+var errLeaving = errors.New("pgproxy leave was interrupted on this host; run it again first")
 
 // Leave implements pgproxy leave.
 type Leave struct {
@@ -175,7 +178,7 @@ func (l *leaving) forget(context.Context) error {
 	err = errors.Join(err, forgetShared(c.DataDir))
 	var joined joinProgress
 	_ = json.Unmarshal([]byte(readText(joinFile)), &joined) // A host that has not used join has no such file.
-	secrets := append(joined.Delivered, joinFile, c.Watchdog.SecretFile, c.Monitor.PasswordFile, c.PCP.TokenFile)
+	secrets := append(joined.Delivered, joinFile, founding.PromiseFile, c.Watchdog.SecretFile, c.Monitor.PasswordFile, c.PCP.TokenFile)
 	if c.Agent != nil {
 		secrets = append(secrets, c.Agent.Replication.PasswordFile)
 	}

@@ -102,12 +102,14 @@ func (d *Dialog) Run(ctx context.Context, p Plan) error {
 	return nil
 }
 
+var errNoTerminal = errors.New("nothing was changed, because there is no terminal to ask for confirmation; add --yes")
+
 func (d *Dialog) confirm(ctx context.Context) error {
 	if d.Yes {
 		return nil
 	}
 	if !isTerminal(d.Stdin) {
-		return errors.New("nothing was changed, because there is no terminal to ask for confirmation; add --yes")
+		return errNoTerminal
 	}
 	d.Printf("Continue? [y/N] ")
 	answer := make(chan string, 1)

@@ -1,0 +1,292 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/founding"
+	"github.com/pgproxy/pgproxy/pcp"
+)
+
+// lingerTime is how long a host that gives up still responds, so that the other hosts learn the reason.
+const lingerTime = 3 * time.Second
+
+// Form implements pgproxy form. It performs the steps that package founding chooses.
+//
+// founding.PromiseFile exists from the host's first change until Init or Join has succeeded. A host that has a
+// configuration but not that file is therefore a member.
+type Form struct {
+	Init       // the options of the founder; Dialog, Server and Name apply to every host
+	Hosts      []string
+	Witnesses  []string
+	SecretFile string
+	Wait       time.Duration
+}
+
+// forming is the state of one run of pgproxy form.
+type forming struct {
+	*Form
+	view  founding.View
+	peers *peers
+}
+
+// Run makes this host a member of the cluster of the listed hosts, or continues an interrupted attempt.
+func (c *Form) Run(ctx context.Context) error {
+	ctx = c.ReportingWaits(ctx)
+	unlock, err := Lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if exists(leavingFile) {
+		return errLeaving
+	}
+	if exists(ConfigFile) && !exists(founding.PromiseFile) {
+		cfg, err := readOwnConfig(ConfigFile)
+		if err == nil {
+			c.conclude("%s is already a member. Nothing was changed.\n", cfg.Name)
+		}
+		return err
+	}
+	f, err := c.prepare()
+	if err != nil {
+		return err
+	}
+	if !c.DryRun && !c.Yes && !isTerminal(c.Stdin) {
+		return errNoTerminal
+	}
+	defer f.peers.withdraw()
+	if err := f.enter(ctx); err != nil || c.DryRun {
+		return err
+	}
+	if f.view.Own.Promise != (founding.Promise{}) { // A script must not go on with a part of a new cluster.
+		if err := Await(ctx, c.Wait, f.checkComplete); err != nil {
+			return fmt.Errorf("this host is a member, but the cluster is %w", err)
+		}
+	}
+	c.Result.Changed = true
+	c.conclude("\n%s is a member of the cluster. To wait for all standbys, run: sudo pgproxy status --wait 10m\n", f.view.Own.Name)
+	return nil
+}
+
+// enter returns nil once Init or Join has succeeded.
+func (f *forming) enter(ctx context.Context) error {
+	written := readText(ConfigFile)
+	if strings.HasPrefix(written, initHeader) {
+		return f.found(ctx)
+	}
+	if f.view.Joining = written != ""; !f.view.Joining {
+		if _, err := f.inspect(ctx); err != nil {
+			return f.fail(ctx, err)
+		}
+	}
+	switch step, err := f.agree(ctx); {
+	case err != nil:
+		return err
+	case step.Action == founding.Join:
+		return f.join(ctx, step)
+	case f.DryRun:
+		wait := Step{Title: "Wait for the other hosts, and then run pgproxy init or join", Details: strings.Split(step.Why, "\n")}
+		return f.Dialog.Run(ctx, Plan{Heading: "This host has found no cluster that it can join. pgproxy form will:", Steps: []Step{wait}})
+	}
+	return f.found(ctx)
+}
+
+// agree runs rounds until this host may found or join the cluster. A dry run ends after one round.
+func (f *forming) agree(ctx context.Context) (founding.Step, error) {
+	began, unblocked, w := time.Now(), time.Now(), newWaiter(ctx)
+	for {
+		f.view.Seen, f.view.NewID = f.peers.ask(ctx, f.view), rand.Text()
+		step := founding.Next(f.view)
+		if step.Action != founding.Blocked {
+			unblocked = time.Now()
+		}
+		switch {
+		case ctx.Err() != nil:
+			return step, fmt.Errorf("%w\nIt is safe to run the same command again", ctx.Err())
+		case step.Action == founding.Refuse || step.Action == founding.Blocked && (f.DryRun || time.Since(unblocked) > clusterTimeout):
+			f.linger(ctx)
+			return step, errors.New(step.Why)
+		case step.Action == founding.Found || step.Action == founding.Join || f.DryRun:
+			return step, nil
+		case step.Action == founding.Record:
+			if err := f.promise(ctx, step.Promise); err != nil {
+				return step, f.fail(ctx, err)
+			}
+		case time.Since(began) > f.Wait:
+			return step, fmt.Errorf("gave up after %v: %s", f.Wait, step.Why)
+		default:
+			w.because(errors.New(step.Why))
+		}
+		if step.Action == founding.Blocked || f.view.Joining {
+			f.peers.withdraw() // The members would try to reach their lost member here.
+		} else if err := f.peers.publish(f.view.Own); err != nil {
+			return step, err
+		}
+		_ = pause(ctx) // The next round reports a cancellation.
+	}
+}
+
+// promise stores p, unless a client has written to the server since it was inspected. The next round then decides again.
+func (f *forming) promise(ctx context.Context, p founding.Promise) error {
+	if p == (founding.Promise{}) {
+		f.view.Own.Promise = p
+		return forgetPromise()
+	}
+	if changed, err := f.inspect(ctx); err != nil || changed {
+		return err
+	}
+	if err := savePromise(p); err != nil {
+		return err
+	}
+	f.view.Own.Promise = p
+	return nil
+}
+
+// fail tells the other hosts that this one gives up because of err, and returns err.
+func (f *forming) fail(ctx context.Context, err error) error {
+	if f.view.Own.Failure, _, _ = strings.Cut(err.Error(), "\n"); ctx.Err() == nil {
+		f.linger(ctx)
+	}
+	return err
+}
+
+func (f *forming) linger(ctx context.Context) {
+	if !f.DryRun && !f.view.Joining && f.peers.publish(f.view.Own) == nil {
+		select {
+		case <-ctx.Done():
+		case <-time.After(lingerTime):
+		}
+	}
+}
+
+// found runs Init. If that fails before the cluster can exist, it releases the other hosts from their promises.
+func (f *forming) found(ctx context.Context) error {
+	f.peers.withdraw()
+	first := f.Init
+	first.Address, first.Secret, first.Scripted = f.view.Own.Address, f.peers.secrets[0], true
+	err := first.run(ctx)
+	switch f.Result = first.Result; {
+	case f.DryRun || err != nil && exists(ConfigFile):
+		return err
+	case err != nil:
+		return f.fail(ctx, errors.Join(err, f.promise(ctx, founding.Promise{})))
+	}
+	return forgetPromise()
+}
+
+// join runs Join, with a token that this host signs itself.
+func (f *forming) join(ctx context.Context, step founding.Step) error {
+	f.peers.withdraw()
+	own := &f.view.Own
+	own.Name = cmp.Or(f.Name, step.Name)
+	if !f.DryRun {
+		if err := savePromise(own.Promise); err != nil {
+			return err
+		}
+	}
+	client, err := f.peers.clientFor(ctx, step.Via)
+	if err != nil {
+		return err
+	}
+	j := Join{Dialog: f.Dialog, Server: f.Server, Role: Role{
+		Name: own.Name, Address: own.Address, Witness: slices.Contains(f.Witnesses, own.Address), Weight: 1, FailoverPriority: 1, Synchronous: true,
+	}}
+	err = j.run(ctx, client)
+	f.Result = j.Result
+	return err
+}
+
+// inspect describes the local server in the host's statement, and reports whether that has changed.
+func (f *forming) inspect(ctx context.Context) (changed bool, err error) {
+	if err := checkNoMember(); err != nil || slices.Contains(f.Witnesses, f.view.Own.Address) {
+		return false, err
+	}
+	s, err := FindServer(ctx, f.Server)
+	if err != nil {
+		return false, fmt.Errorf("%w; list a host without a server with --witness", err)
+	}
+	if err := errors.Join(f.Server.checkManagers(ctx), s.checkPrograms()); err != nil {
+		return false, err
+	}
+	now := founding.Server{Major: s.Version, Standby: s.isStandby()}
+	if reason := signOfUse(ctx, s); reason != nil {
+		now.Data, _, _ = strings.Cut(reason.Error(), "\n")
+	}
+	if now.Standby {
+		now.Source = f.sourceOf(ctx, s)
+	}
+	changed, f.view.Own.Server = now != f.view.Own.Server, now
+	return changed, ctx.Err()
+}
+
+// sourceOf returns the listed host from which a standby streams, or "".
+func (f *forming) sourceOf(ctx context.Context, s *Server) string {
+	awaitStreaming(ctx, s)
+	if found, err := inspectServer(ctx, s); err == nil && found.Streams {
+		for _, address := range resolveHost(ctx, found.SenderHost) {
+			if ip, err := netip.ParseAddr(address); err == nil && slices.Contains(f.Hosts, ip.String()) {
+				return ip.String()
+			}
+		}
+	}
+	return ""
+}
+
+// checkComplete returns nil if every listed host is a member.
+func (f *forming) checkComplete(ctx context.Context) error {
+	local, err := LocalMember()
+	if err != nil {
+		return err
+	}
+	defer local.Close()
+	status, err := local.Cluster(pcp.MainCluster).Status(ctx)
+	if err != nil {
+		return err
+	}
+	for _, host := range f.Hosts {
+		hasSeat := slices.ContainsFunc(status.Watchdog.Members, func(m pcp.Member) bool { return isMember(m) && hostOf(m.Address) == host })
+		hasServer := slices.ContainsFunc(status.Nodes, func(n pcp.Node) bool { return hostOf(n.Address) == host })
+		if !hasSeat || !hasServer && !slices.Contains(f.Witnesses, host) {
+			return errors.New(host + " has not joined yet\nSee the output of pgproxy form there")
+		}
+	}
+	return nil
+}
+
+func loadPromise() (p founding.Promise, err error) {
+	data, err := callAs(controller(founding.PromiseFile), os.ReadFile, founding.PromiseFile)
+	if err == nil {
+		err = json.Unmarshal(data, &p)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return p, fmt.Errorf("read %s: %w", founding.PromiseFile, err)
+	}
+	return p, nil
+}
+
+func savePromise(p founding.Promise) error {
+	data, err := json.Marshal(p)
+	if err = errors.Join(err, os.MkdirAll(ConfigDirectory, 0o755)); err != nil {
+		return err
+	}
+	return WriteFile(founding.PromiseFile, data, Owner{}, 0o600)
+}
+
+func forgetPromise() error {
+	if !exists(founding.PromiseFile) {
+		return nil
+	}
+	return errors.Join(controller(founding.PromiseFile).remove(founding.PromiseFile), atomicfile.SyncDir(ConfigDirectory))
+}

@@ -1,0 +1,6 @@
+---
+- name: Set up a pgproxy cluster
+  hosts: pgproxy
+  become: true
+  any_errors_fatal: true
+  roles: [pgproxy]
