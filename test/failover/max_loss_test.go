@@ -171,6 +171,29 @@ func TestMaxLossRestartsCrashedPrimary(tt *testing.T) {
 	t.writer.Finish(0)
 }
 
+// TestMaxLossWaitsForOperator loses the primary's host, and then the power of the other hosts.
+func TestMaxLossWaitsForOperator(tt *testing.T) {
+	const acceptAdvice = "pgproxy promote h2 --accept-loss"
+	t := startLossTest(tt, rig.Options{Disk: 1 << 30, SplitDisks: true})
+	block := t.leaveStandbyBehind()
+	t.must(errors.Join(t.h1.SwitchOff(), block.Remove()))
+	t.awaitAdvice("not_replaced", acceptAdvice)
+	t.throughout(2*lossStartWait, t.isStandby)
+
+	witness := t.in.Host("w1")
+	t.must(errors.Join(rig.SwitchOffTogether([]*rig.Host{t.h2, witness}), t.h2.SwitchOn(), witness.SwitchOn()))
+	await.Until(t, "the server of h2 runs", func(ctx context.Context) error { return t.h2.Exec(ctx, "SELECT 1") })
+	t.throughout(3*lossStartWait, t.isStandby)
+	t.awaitAdvice("not_replaced", acceptAdvice)
+
+	t.run(t.h2, "promote h2 --yes", false)
+	t.run(t.h2, strings.TrimPrefix(acceptAdvice, "pgproxy ")+" --yes", true)
+	t.awaitWriteOn(t.h2)
+	t.must(t.h1.SwitchOn())
+	t.awaitStreaming(t.h1)
+	t.finishBeyondLimit()
+}
+
 // failOverWithoutLimit lifts the limit, and loses the primary's host while h2 lacks more than that.
 func (t *lossTest) failOverWithoutLimit() {
 	t.Helper()
