@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
@@ -161,7 +162,7 @@ func awaitProtected(t *testing.T, in *installation.Installation) (primary, stand
 	t.Helper()
 	await.True(t, "the cluster has no problem and a synchronous standby", func() bool {
 		s, err := in.Hosts[0].Status(t.Context())
-		synchronous := slices.ContainsFunc(s.Nodes, func(n rig.Node) bool { return n.Sync == "sync" })
+		synchronous := slices.ContainsFunc(s.Nodes, func(n clusterstatus.Node) bool { return n.Sync == "sync" })
 		if err != nil || s.Healthy() != nil || !synchronous {
 			time.Sleep(time.Second) // each attempt starts a process
 			return false

@@ -48,7 +48,7 @@ func (c *Cluster) Environment() []string {
 }
 
 // Node is one row of SHOW pool_nodes.
-type Node = clusterstatus.Node
+type Node clusterstatus.Node
 
 // Nodes runs SHOW pool_nodes on the member that holds the virtual IP.
 func (c *Cluster) Nodes(ctx context.Context) ([]Node, error) {

@@ -45,5 +45,10 @@ func (c *Cluster) replicating(ctx context.Context) (Node, error) {
 	if err != nil {
 		return Node{}, err
 	}
-	return clusterstatus.Replicating(nodes)
+	var all []clusterstatus.Node
+	for _, n := range nodes {
+		all = append(all, clusterstatus.Node(n))
+	}
+	primary, err := clusterstatus.Replicating(all)
+	return Node(primary), err
 }
