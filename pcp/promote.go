@@ -389,6 +389,11 @@ func (s *Server) checkPromote(ctx context.Context, o nodeRequest) error {
 	case old == target:
 		return conflict("%s is already the primary", node)
 	}
+	if best := state.Backend(s.bestStandby(state, node)); best != nil && old.Status == cluster.StatusDown {
+		if why := state.BeyondMaxLoss(best.Name, state.MostWAL(best.Name, v.Reports[best.Agent].Local)); why != nil {
+			return conflict("%s is down, and %s", old.Name, why)
+		}
+	}
 	// With a DRBD disk the target runs no server, so there is no streaming to check.
 	if err := s.awaitAgents(ctx, old, target); err != nil || state.OnDisk(old.Name) {
 		return err

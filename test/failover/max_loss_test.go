@@ -186,7 +186,9 @@ func TestMaxLossWaitsForOperator(tt *testing.T) {
 	t.throughout(3*lossStartWait, t.isStandby)
 	t.awaitAdvice("not_replaced", acceptAdvice)
 
-	t.run(t.h2, "promote h2 --yes", false)
+	if out, err := t.h2.PCP(t.Context(), "promote", "h2", "--yes"); err == nil || !strings.Contains(out+err.Error(), acceptAdvice) {
+		t.Fatalf("promote gives %q and %v, want a refusal that names %s", out, err, acceptAdvice)
+	}
 	t.run(t.h2, strings.TrimPrefix(acceptAdvice, "pgproxy ")+" --yes", true)
 	t.awaitWriteOn(t.h2)
 	t.must(t.h1.SwitchOn())
