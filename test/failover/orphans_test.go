@@ -19,7 +19,6 @@ import (
 // host's death, and that a direct client on that host stays.
 func TestSessionsOfDeadHost(t *testing.T) {
 	pgtest.Long(t)
-	t.Parallel()
 	ctx := t.Context()
 	must := func(err error) {
 		t.Helper()
