@@ -132,6 +132,9 @@ var provoke = map[string]func(*situation){
 	"link_down": func(s *situation) {
 		s.h2.MemberLinks = []cluster.MemberLink{{To: "h1", Address: "10.0.0.11:9000", State: cluster.LinkDown, For: time.Hour}}
 	},
+	"connections_blocked":  blockLink(cluster.RejectedConnection),
+	"large_packets_lost":   blockLink(cluster.LargePackets),
+	"no_free_ports":        blockLink(cluster.LocalPorts),
 	"members_not_admitted": func(s *situation) { s.h2.HBAFault = mark },
 	"earlier_init":         func(s *situation) { s.h2.EarlierSetUp = mark },
 	"hook_failing":         func(s *situation) { s.h2.FailingHooks = mark },
@@ -305,4 +308,10 @@ func statusCommandOutput(t *testing.T, deps pcp.Deps) string {
 		t.Fatal(err)
 	}
 	return status.Text(time.Now())
+}
+
+func blockLink(of cluster.Traffic) func(*situation) {
+	return func(s *situation) {
+		s.h2.MemberLinks = []cluster.MemberLink{{To: "h1", Address: "10.0.0.11:9000", State: cluster.LinkUp, Blockage: cluster.Blockage{Of: of, For: time.Hour}}}
+	}
 }
