@@ -62,8 +62,8 @@ func TestNoPorts(t *testing.T) {
 	d.LocalAddr = first.LocalAddr()
 	_, noPort := d.Dial("tcp", l.Addr().String())
 	_, refused := net.Dial("tcp", pgtest.FreePort(t).Address())
-	foreignAddress := &net.OpError{Op: "listen", Err: os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)}
-	for err, want := range map[error]bool{noPort: true, exhaustiontest.ErrNoPorts: true, Explain(noPort): true, refused: false, foreignAddress: false, nil: false} {
+	addressNotLocal := &net.OpError{Op: "listen", Err: os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)}
+	for err, want := range map[error]bool{noPort: true, exhaustiontest.ErrNoPorts: true, Explain(noPort): true, refused: false, addressNotLocal: false, nil: false} {
 		if got := NoPorts(err); got != want || Caused(err) {
 			t.Errorf("NoPorts(%v) = %v and Caused = %v, want %v and false", err, got, Caused(err), want)
 		}

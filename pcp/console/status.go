@@ -128,7 +128,7 @@ Exit status:
 type report interface {
 	text(view) string
 	verdict() error // returns the error that determines the exit status
-	missing() error // returns the first reason why status --wait goes on waiting
+	missing() error // returns the first reason why status --wait is still waiting
 }
 
 func (c *console) readReport(ctx context.Context) (report, error) {

@@ -86,7 +86,7 @@ func (t *lossTest) cutReplication() *netlab.Block {
 	t.Helper()
 	block, err := t.h2.Net.BlockRequests(t.h1.Net, rig.ServerPort)
 	t.must(err)
-	// The WAL sender could otherwise go on until its TCP window is full.
+	// The WAL sender could otherwise continue to send until its TCP window is full.
 	t.must(t.h1.Exec(t.Context(), "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_replication"))
 	return block
 }

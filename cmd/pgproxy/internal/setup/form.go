@@ -70,7 +70,7 @@ func (c *Form) Run(ctx context.Context) error {
 	if err := f.enter(ctx); err != nil || c.DryRun {
 		return err
 	}
-	if f.view.Own.Promise != (founding.Promise{}) { // A script must not go on with a part of a new cluster.
+	if f.view.Own.Promise != (founding.Promise{}) { // A script must not continue with only a part of a new cluster.
 		if err := Await(ctx, c.Wait, f.checkComplete); err != nil {
 			return fmt.Errorf("this host is a member, but the cluster is %w", err)
 		}

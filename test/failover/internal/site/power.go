@@ -10,7 +10,7 @@ import (
 // These are the orders in which the hosts lose power.
 const (
 	Together     = "together"
-	StandbyFirst = "standby-first" // the others go on writing, for up to twice failover.max_loss
+	StandbyFirst = "standby-first" // the other hosts continue to write, for up to twice failover.max_loss
 	PrimaryFirst = "primary-first" // the others follow around the time of the failover
 	Staggered    = "staggered"     // each host at a moment of its own
 )
