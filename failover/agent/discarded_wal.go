@@ -48,9 +48,6 @@ func (a *Agent) reportLoss(ctx context.Context, t *task) {
 
 // reportUnknownLoss reports why the discarded WAL cannot be summarized.
 func (a *Agent) reportUnknownLoss(code cause.Code) {
-	if a.deps.State().Format < cluster.Release150 {
-		code = cause.OldWALGone // Earlier releases have no text for OldDataGone.
-	}
 	if why := (&cause.Cause{Code: code, Backend: a.deps.Backend}); a.deps.LossUnknown != nil {
 		a.deps.LossUnknown(why)
 	} else {
