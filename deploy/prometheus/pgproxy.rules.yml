@@ -316,6 +316,13 @@ groups:
         annotations:
           summary: "{{ $labels.member }} cannot update the members in pg_hba.conf"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#members_not_admitted
+      - alert: PgproxyWrongBoot
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="wrong_boot"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "systemd would start the wrong units at the next boot of {{ $labels.member }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#wrong_boot
       - alert: PgproxyServerOutdated
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="server_outdated"}) == 1
         for: 5m

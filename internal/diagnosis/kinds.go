@@ -359,6 +359,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot update the members in pg_hba.conf"},
 	},
 	{
+		Name:    "wrong_boot",
+		Text:    "the next boot would go wrong: %s",
+		Meaning: "`pgproxy.service` is disabled or masked, or the server's [own unit](start-stop.md#systemd) is enabled.",
+		Remedy:  "Run the `systemctl` command that the message names.",
+		Alert:   Alert{Level: "warning", For: "5m", Summary: "systemd would start the wrong units at the next boot of $member"},
+	},
+	{
 		Name: "server_outdated", Public: unchanged,
 		Text:    "PostgreSQL was updated, but the server still runs the old program, so statements can fail; %s",
 		Meaning: "A [minor update](upgrades.md#postgresql-minor-upgrade) has replaced the server's program. The old program may be unable to load the new libraries, such as PL/pgSQL.",

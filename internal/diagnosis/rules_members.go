@@ -66,6 +66,9 @@ func memberFaults(s *Snapshot) (all []Finding) {
 		if r.HBAFault != "" {
 			all = append(all, found(Finding{Kind: "members_not_admitted", Member: member, Since: s.Now}, r.HBAFault))
 		}
+		if r.BootFault != "" {
+			all = append(all, found(Finding{Kind: "wrong_boot", Member: member, Since: s.Now}, r.BootFault))
+		}
 		if r.EarlierSetUp != "" {
 			all = append(all, found(Finding{Kind: "earlier_init", Member: member, Since: before(r, r.Up)}, r.EarlierSetUp))
 		}

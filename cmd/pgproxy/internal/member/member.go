@@ -17,6 +17,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/logqueue"
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/certfile"
@@ -103,6 +104,7 @@ type member struct {
 	reloadSuccess          prometheus.Gauge
 	fileError              atomic.Pointer[string] // error of the last reload; nil if it succeeded
 	restartKeys            atomic.Pointer[string] // changed keys that need a restart, comma-separated
+	bootFault              atomic.Pointer[string] // see watchBoot; nil before its first result
 	fileStatusChanged      notify.Notifier        // notified when fileError or restartKeys changes
 	certificate            certfile.Expiry        // expiry of the listen.tls certificate
 	replicationCertificate certfile.Expiry        // expiry of sslcert in agent.replication.options
@@ -244,6 +246,9 @@ func (m *member) run(ctx context.Context) error {
 	if m.agent != nil {
 		start("agent", m.agent.Run)
 		start("hba", m.block.run)
+	}
+	if m.cfg.Failover.Mode == failover.ModeManaged && (m.agent != nil || m.cfg.Witness()) {
+		start("boot", m.watchBoot)
 	}
 	if m.keeper != nil {
 		start("disk", m.keeper.Run)

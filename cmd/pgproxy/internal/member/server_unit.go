@@ -30,7 +30,12 @@ var PackageUnit = regexp.MustCompile(`^postgresql(-\d+|@.+)?\.service$`)
 // service, such as cron.service. root is "/" except in tests. It does not ask systemd, because that needs D-Bus or root.
 func ServerService(root, dataDirectory string) string {
 	lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(dataDirectory)) // A stopped server is in no unit.
-	groups, _ := os.ReadFile(filepath.Join(root, "proc", strconv.Itoa(lock.PID), "cgroup"))
+	return serviceOf(root, strconv.Itoa(lock.PID))
+}
+
+// serviceOf returns the system service of the process with the given name in /proc, or "".
+func serviceOf(root, process string) string {
+	groups, _ := os.ReadFile(filepath.Join(root, "proc", process, "cgroup"))
 	if m := serviceGroup.FindSubmatch(groups); m != nil {
 		return string(m[1])
 	}
