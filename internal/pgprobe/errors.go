@@ -2,6 +2,7 @@ package pgprobe
 
 import (
 	"errors"
+	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -20,9 +21,11 @@ func CleanFatalErrors(cfg *pgconn.Config) {
 	}
 }
 
-// NameForkFailure returns pgwire.ErrCannotFork if err is how pgconn reports that response. Otherwise it returns err.
+// NameForkFailure returns pgwire.ErrCannotFork if the error of a login is how pgconn reports that response. Otherwise it
+// returns err. pgconn takes the first letters for a length, which is negative unless the first one is ASCII.
 func NameForkFailure(err error) error {
-	if e, ok := errors.AsType[*pgproto3.ExceededMaxBodyLenErr](err); ok && e.ActualBodyLen == pgwire.ForkFailureLength-4 {
+	_, tooLong := errors.AsType[*pgproto3.ExceededMaxBodyLenErr](err)
+	if tooLong || err != nil && strings.Contains(err.Error(), "invalid message length: -") {
 		return pgwire.ErrCannotFork
 	}
 	return err

@@ -82,17 +82,15 @@ func (e *LengthError) Error() string {
 
 // Is reports whether target is ErrCannotFork, and the header is the start of that response.
 func (e *LengthError) Is(target error) bool {
-	return target == ErrCannotFork && e.Type == ErrorResponse && e.Length == ForkFailureLength
+	return target == ErrCannotFork && IsForkFailure(e.Type, byte(e.Length>>24))
 }
 
-// ForkFailure begins the response of a postmaster that cannot start a process for a connection. It has the format of
-// protocol version 2, so a reader of version 3 takes its first letters for the length ForkFailureLength.
-const (
-	ForkFailure       = "Ecould not fork"
-	ForkFailureLength = 'c'<<24 | 'o'<<16 | 'u'<<8 | 'l'
-)
+// IsForkFailure reports whether the first two bytes of a server's first response are those of a postmaster that cannot
+// start a process for the connection. That response has the format of protocol version 2: its text follows the type
+// at once, in the server's language. In version 3, the length follows, whose first byte is 0 during a login.
+func IsForkFailure(typ, next byte) bool { return typ == ErrorResponse && next >= ' ' }
 
-// ErrCannotFork stands for the response ForkFailure, whose own text is not authenticated.
+// ErrCannotFork stands for the response that IsForkFailure recognizes, whose own text is not authenticated.
 var ErrCannotFork = errors.New("the server could not fork a process for the connection")
 
 // Header parses the header of the message that starts at b[0]. n is the size of the whole message, including

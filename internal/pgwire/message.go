@@ -24,7 +24,9 @@ func ReadMessage(r io.Reader, buf *[]byte, limit int) (typ byte, body []byte, er
 		return typ, nil, err
 	}
 	n -= HeaderLen
-	if n > limit {
+	if n > limit && IsForkFailure(typ, header[1]) { // A translation into ASCII may consist of question marks.
+		return typ, nil, ErrCannotFork
+	} else if n > limit {
 		return typ, nil, fmt.Errorf("read message %q: %d bytes, %w %d", typ, n, ErrTooLong, limit)
 	}
 	if cap(*buf) < n {

@@ -100,7 +100,7 @@ func (s *serverTLS) secure(ctx context.Context, raw net.Conn, below func(net.Con
 		return nil, fmt.Errorf("request TLS: %w", err)
 	case answer[0] == 'S' && n > 1:
 		return nil, errors.New("request TLS: received unencrypted data after the server's response")
-	case n > 1 && string(answer[:]) == pgwire.ForkFailure[:2]:
+	case n > 1 && pgwire.IsForkFailure(answer[0], answer[1]):
 		return nil, fmt.Errorf("%w: %w", errNoLogin, pgwire.ErrCannotFork)
 	case answer[0] != 'S' && n > 1:
 		// This is the error message of a server process that cannot continue, for example because the

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgprobe"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -198,13 +199,22 @@ func TestMonitorWitnessesCrash(t *testing.T) {
 
 // TestForkFailureIsNamed checks the response of a postmaster that cannot start a process, with and without a request for TLS.
 func TestForkFailureIsNamed(t *testing.T) {
-	f := fake.NewServer(t, func(conn net.Conn) {
-		fake.ReadStartup(conn)
-		_, _ = conn.Write([]byte("Ecould not fork new process for connection: Resource temporarily unavailable\n\x00"))
-	})
-	for _, mode := range []SSLMode{SSLPrefer, SSLDisable} {
-		if _, err := withTLS(t, TLSConfig{Mode: mode}).logIn(t.Context(), f.Address); !errors.Is(err, pgwire.ErrCannotFork) {
-			t.Errorf("mode %s: got %v, want %v", mode, err, pgwire.ErrCannotFork)
+	for _, text := range []string{"could not fork", "konnte neuen Prozess", "породить новый процесс", "接続用の新しいプロセス", "???????? ?????"} {
+		f := fake.NewServer(t, func(conn net.Conn) {
+			fake.ReadStartup(conn)
+			_, _ = conn.Write([]byte("E" + text + ": Resource temporarily unavailable\n\x00"))
+		})
+		for _, mode := range []SSLMode{SSLPrefer, SSLDisable} {
+			if _, err := withTLS(t, TLSConfig{Mode: mode}).logIn(t.Context(), f.Address); !errors.Is(err, pgwire.ErrCannotFork) {
+				t.Errorf("%q in mode %s: got %v, want %v", text, mode, err, pgwire.ErrCannotFork)
+			}
+		}
+		if text[0] == '?' {
+			continue // pgconn accepts that length.
+		}
+		_, err := pgconn.Connect(t.Context(), "postgres://app@"+f.Address+"?sslmode=disable")
+		if err = pgprobe.NameForkFailure(err); !errors.Is(err, pgwire.ErrCannotFork) {
+			t.Errorf("%q with pgconn: got %v, want %v", text, err, pgwire.ErrCannotFork)
 		}
 	}
 }

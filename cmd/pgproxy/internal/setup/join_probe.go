@@ -63,8 +63,9 @@ func (l login) probe(ctx context.Context, address string) error {
 	switch {
 	case !refused || pg.Code != pgerrcode.InvalidAuthorizationSpecification:
 		return errors.New(strings.Join(strings.Fields(err.Error()), " "))
-	case pg.Routine != "ClientAuthentication" || strings.Contains(pg.Message, "certificate"):
-		// A rule exists, but it wants a client certificate, which this probe does not send.
+	case pg.Routine != "ClientAuthentication" || !strings.Contains(pg.Message, "pg_hba.conf"):
+		// A rule exists, but it wants a client certificate, which this probe does not send. In every language, a
+		// refusal by the rules themselves names their file.
 		return nil
 	}
 	return fmt.Errorf("%w (%s)", errNotAdmitted, pg.Message)

@@ -114,11 +114,11 @@ func (l LocalServer) Start(ctx context.Context, out io.Writer) error {
 	}
 	logged := l.watchLogs(ctx)
 	if err := l.Server.Start(ctx); err != nil {
-		return fmt.Errorf("%w%s", err, serverErrors(logged()))
+		return fmt.Errorf("%w%s", err, logged())
 	}
 	if restored && !standby {
 		if err := l.awaitRecovery(ctx, out); err != nil {
-			return fmt.Errorf("PostgreSQL is %w%s", err, serverErrors(logged()))
+			return fmt.Errorf("PostgreSQL is %w%s", err, logged())
 		}
 	}
 	return nil

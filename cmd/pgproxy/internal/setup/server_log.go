@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cleantext"
 )
 
 // logTail is the number of bytes at the end of a server log that are searched for messages.
@@ -38,7 +40,8 @@ func sizeOf(path string) int64 {
 	return 0
 }
 
-// watchLogs returns a function that returns what the server has logged since this call, in files or in the journal.
+// watchLogs returns a function that returns the messages that may explain a failure since this call, each after a line
+// break. It reads the server's files or the journal.
 func (s *Server) watchLogs(ctx context.Context) func() string {
 	settings, _ := s.settings() // The server reports that error itself.
 	files := func() []string {
@@ -48,20 +51,44 @@ func (s *Server) watchLogs(ctx context.Context) func() string {
 	for _, file := range files() {
 		sizes[file] = sizeOf(file)
 	}
-	return func() (text string) {
+	explain := serverErrors
+	if !englishLocale.MatchString(settings["lc_messages"]) {
+		explain = lastMessages
+	}
+	return func() string {
+		var text, journal string
 		for _, file := range files() {
 			text += s.readLog(file, sizes[file])
 		}
-		if s.Unit != "" && serverErrors(text) == "" {
-			text, _ = execute(exec.CommandContext(ctx, "journalctl", "-q", "-o", "cat", "-n", "200", "-u", s.Unit, fmt.Sprintf("--since=@%d", began.Unix())))
+		if s.Unit != "" && explain(text) == "" {
+			journal, _ = execute(exec.CommandContext(ctx, "journalctl", "-q", "-o", "cat", "-n", "200", "-u", s.Unit, fmt.Sprintf("--since=@%d", began.Unix())))
 		}
-		return text
+		return cmp.Or(explain(text), explain(journal), lastMessages(text), lastMessages(journal))
 	}
+}
+
+// englishLocale matches the values of lc_messages with which the server does not translate its messages.
+var englishLocale = regexp.MustCompile(`^(C|POSIX|en)([._]|$)`)
+
+// shownMessages limits the result of lastMessages.
+const shownMessages = 10
+
+// lastMessages returns the last lines of a log in any language, each after a line break. It shows a repeated message,
+// such as the refusal of a client, only once.
+func lastMessages(log string) (text string) {
+	seen := map[string]bool{"": true}
+	for _, line := range slices.Backward(strings.Split(log, "\n")) {
+		_, message, _ := strings.Cut(line, ":  ") // Two spaces follow the severity.
+		if message = cmp.Or(message, line); !seen[message] && len(seen) <= shownMessages {
+			seen[message], text = true, "\n"+cleantext.Message(line)+text
+		}
+	}
+	return text
 }
 
 var serverError = regexp.MustCompile(`(FATAL|PANIC|ERROR|Error): .*(\n.*(DETAIL|HINT): .*)*|(last completed transaction|invalid value|unrecognized configuration|syntax error) .*`)
 
-// serverErrors returns the last errors in a server log, each after a line break. It omits the refusals of clients.
+// serverErrors returns the last errors in an English server log, each after a line break. It omits the refusals of clients.
 func serverErrors(log string) string {
 	found := slices.DeleteFunc(serverError.FindAllString(log, -1), func(m string) bool { return strings.Contains(m, "the database system is ") })
 	return strings.Join(append([]string{""}, found[max(0, len(found)-4):]...), "\n")
