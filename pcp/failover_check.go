@@ -14,6 +14,8 @@ type FailoverCheck struct {
 	MayLoseCommits bool       `json:"may_lose_commits"`
 	Checked        *time.Time `json:"checked"` // the last check of To
 	Text           string     `json:"text"`    // the answer and its reason, as a sentence without Checked
+	// LastSuccess is when the last recorded failover or switchover succeeded. It is absent before release 1.5.0.
+	LastSuccess *time.Time `json:"last_success"`
 }
 
 // failoverCheck returns nil for a cluster without servers.
@@ -25,6 +27,9 @@ func failoverCheck(s diagnosis.Snapshot) *FailoverCheck {
 	check := &FailoverCheck{Answer: string(o.Answer), To: o.To, MayLoseCommits: o.MayLoseCommits, Text: o.Text}
 	if !o.Checked.IsZero() {
 		check.Checked = &o.Checked
+	}
+	if !o.Proven.IsZero() {
+		check.LastSuccess = &o.Proven
 	}
 	return check
 }

@@ -27,11 +27,22 @@ type Outlook struct {
 	To             string // the server that would take over if all standbys had the same WAL, or ""
 	MayLoseCommits bool
 	Checked        time.Time // the last check of To; zero if To is empty
-	Text           string    // a sentence with the answer and its reason, without Checked
+	Proven         time.Time // when the last recorded failover or switchover succeeded, or zero
+	Text           string    // a sentence with the answer and its reason, without Checked and Proven
 }
 
-// FailoverOutlook returns what would happen if the primary failed now.
+// FailoverOutlook returns what would happen if the primary failed now, as far as the checks know.
 func FailoverOutlook(s Snapshot) Outlook {
+	o := s.outlook()
+	for _, c := range s.State.Changes {
+		if c.From != c.To && (c.Kind == cluster.Failover || c.Kind == cluster.Switchover) {
+			o.Proven = c.At
+		}
+	}
+	return o
+}
+
+func (s *Snapshot) outlook() Outlook {
 	unknown := func(why string) Outlook {
 		return Outlook{Answer: AnswerUnknown, Text: "It is unknown whether a failover would work: " + why}
 	}

@@ -144,3 +144,28 @@ func TestPresentReason(t *testing.T) {
 		t.Errorf("got %+v, want the end %q", got, want)
 	}
 }
+
+// TestOnlyPromotionsProveAFailover checks that no other entry of the history counts as a successful change of the primary.
+func TestOnlyPromotionsProveAFailover(t *testing.T) {
+	for _, c := range []struct {
+		change cluster.Change
+		proves bool
+	}{
+		{cluster.Change{From: "h2", To: "h1", Kind: cluster.Failover}, true},
+		{cluster.Change{From: "h2", To: "h1", Kind: cluster.Switchover}, true},
+		{cluster.Change{From: "h1", To: "h1", Kind: cluster.Switchover}, false}, // It was given up.
+		{cluster.Change{From: "h2", To: "h1"}, false},                           // Another tool has promoted h1.
+		{cluster.Change{From: "h2", To: "h1", Kind: cluster.MajorUpgrade}, false},
+		{cluster.Change{To: "h1"}, false},
+	} {
+		s, want := checkedCluster("h1", "h2"), testStart.Add(-time.Hour)
+		c.change.At = testStart
+		s.State.Changes = []cluster.Change{{At: want, From: "h1", To: "h2", Kind: cluster.Switchover}, c.change}
+		if c.proves {
+			want = testStart
+		}
+		if got := FailoverOutlook(*s).Proven; !got.Equal(want) {
+			t.Errorf("after %+v, Proven = %v, want %v", c.change, got, want)
+		}
+	}
+}

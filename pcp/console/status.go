@@ -85,7 +85,8 @@ markers:
   CANNOT SERVE     a local error keeps the member from working
 
 While clients cannot write, the line "What to do" gives the next step. The line below the table says
-whether a failover would work now, to which server, and whether it could lose commits.
+whether a failover would work now, to which server, and whether it could lose commits. That means
+only that no obstacle is known, so the line also says when a change of the primary last succeeded.
 
 If the configuration has a clusters section, the output has the first line of each cluster after
 its name, and the exit status is the highest of all clusters. Use --cluster to see the details.
@@ -454,7 +455,7 @@ func statusText(s clusterStatus, v view) string {
 func outlookLines(status clusterStatus, v view) (text string) {
 	if c := status.FailoverCheck; c != nil {
 		if text = "\n" + printable(c.Text); c.Checked != nil {
-			text += " (checked " + shortTime(*c.Checked, v.now) + ")"
+			text += " (" + basisOf(c, v.now) + ")"
 		}
 	}
 	for _, s := range status.Sites {
@@ -464,6 +465,18 @@ func outlookLines(status clusterStatus, v view) (text string) {
 		return ""
 	}
 	return text + "\n"
+}
+
+// basisOf says on what a promise of a failover rests. c.Checked must be set.
+func basisOf(c *pcp.FailoverCheck, now time.Time) string {
+	obstacle, proof := "no known obstacle", "no successful change of the primary is on record"
+	if c.Answer != "yes" {
+		obstacle = "no other known obstacle"
+	}
+	if c.LastSuccess != nil {
+		proof = "a change of the primary last succeeded " + shortTime(*c.LastSuccess, now)
+	}
+	return obstacle + ", checked " + shortTime(*c.Checked, now) + "; " + proof
 }
 
 func problemLines(s clusterStatus) string {

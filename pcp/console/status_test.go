@@ -166,3 +166,18 @@ func TestFaultyFileIsShownOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestOutlookSaysWhatItRestsOn(t *testing.T) {
+	now := time.Date(2027, 3, 4, 12, 0, 0, 0, time.Local)
+	at, earlier := shortTime(now, now), now.AddDate(0, -4, 0)
+	for want, check := range map[string]pcp.FailoverCheck{
+		"TEXT (no known obstacle, checked " + at + "; a change of the primary last succeeded 2026-11-04)":      {Answer: "yes", Checked: &now, LastSuccess: &earlier},
+		"TEXT (no other known obstacle, checked " + at + "; no successful change of the primary is on record)": {Answer: "partly", Checked: &now},
+		"TEXT": {Answer: "no", LastSuccess: &earlier},
+	} {
+		check.Text = "TEXT"
+		if got := strings.TrimSpace(outlookLines(clusterStatus{FailoverCheck: &check}, view{now: now})); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

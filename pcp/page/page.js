@@ -61,6 +61,9 @@ const seconds = time => Date.parse(time) / 1000; // converts a JSON timestamp to
 const iso = t => new Date(t * 1000).toISOString();
 const clock = t => iso(t).slice(11, 19);
 const when = t => now() - t < 72000 && iso(t).slice(0, 10) === iso(now()).slice(0, 10) ? clock(t) : iso(t).slice(5, 16).replace('T', ' ');
+// basisOf says on what a promise of a failover rests.
+const basisOf = c => `no ${c.answer === 'yes' ? '' : 'other '}known obstacle, checked ${when(seconds(c.checked))}; ` +
+  (c.last_success ? 'a change of the primary last succeeded ' + iso(seconds(c.last_success)).slice(0, 16).replace('T', ' ') : 'no successful change of the primary is on record');
 const two = n => String(Math.floor(n)).padStart(2, '0');
 function span(s) {
   s = Math.max(0, s);
@@ -172,7 +175,7 @@ function drawTop() {
   $('#sign').setAttribute('href', '#' + v.sign);
   put($('#sentence'), ['strong', v.head], v.text, ' ', ['em', v.act]);
   const outlook = !old && !state.status.cut_off && state.status.failover_check;
-  put($('#outlook'), outlook && outlook.text + (outlook.checked ? ` (checked ${when(seconds(outlook.checked))}).` : '.'));
+  put($('#outlook'), outlook && outlook.text + (outlook.checked ? ` (${basisOf(outlook)}).` : '.'));
   put($('#more'), ...(v.more || []).map(p => ['li', p.text]));
   put($('#steps'), ...(v.steps || []).map((s, i) => ['li' + (i < v.step ? '.done' : ''), i === v.step && {'aria-current': 'step'},
     ['#' + (i < v.step ? 'ok' : i === v.step ? 'info' : 'later')], s, i < v.step && ['.sr', ' done']]));
