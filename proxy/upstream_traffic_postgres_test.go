@@ -66,6 +66,13 @@ func TestWriteProbe(t *testing.T) {
 	exec("ALTER ROLE "+monitor+" RESET ALL", "ALTER SYSTEM SET default_transaction_read_only = on", "SELECT pg_reload_conf()")
 	await("SELECT current_setting('default_transaction_read_only')::boolean")
 	expect("on a read-only server", "25006")
+	exec("BEGIN READ WRITE; CREATE ROLE writer; ALTER ROLE writer SET default_transaction_read_only = FALSE; COMMIT")
+	expect("on a read-only server with a role that may write", "")
+	exec("BEGIN READ WRITE; ALTER ROLE ALL SET default_transaction_read_only = on; COMMIT")
+	expect("with read-only roles and one that may write", "")
+	exec("BEGIN READ WRITE; ALTER ROLE writer SET default_transaction_read_only = on; COMMIT")
+	expect("with only read-only roles", "25006")
+	exec("BEGIN READ WRITE; ALTER ROLE ALL RESET ALL; COMMIT")
 
 	// Commits start to wait after the checkpointer has reloaded the setting. An abandoned probe must not
 	// leave its server process behind.

@@ -22,6 +22,9 @@ SELECT set_config('synchronous_commit', 'local', true) WHERE current_setting('sy
 SELECT (SELECT setting::boolean AND source IN ('configuration file', 'command line', 'global') FROM pg_settings WHERE name = 'default_transaction_read_only'),
 	(SELECT bool_and(has_function_privilege(oid, 'EXECUTE')) FROM pg_proc WHERE proname = 'pg_logical_emit_message')`
 
+// writableRolesSQL selects whether a role or a database overrides a read-only default, so that some clients can write.
+const writableRolesSQL = `SELECT EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) s WHERE s ~* '^default_transaction_read_only=(of|[fn0])')`
+
 // The write probe needs no table. It writes a logical decoding message to the WAL, which subscribers ignore.
 // That alone would succeed on a full disk, because WAL segments are allocated in advance, so the probe also
 // makes the server write a temporary file.
@@ -67,7 +70,10 @@ func probeWrite(ctx context.Context, conn *pgconn.PgConn) (lsn cluster.LSN, err 
 		return 0, err
 	}
 	if string(row[0]) == "t" {
-		return 0, &pgconn.PgError{Severity: "ERROR", Code: pgerrcode.ReadOnlySQLTransaction, Message: "default_transaction_read_only is on"}
+		// The monitor role may lack the privilege for that catalog. The default is then all that is known.
+		if writable, err := lastRow(ctx, conn, writableRolesSQL); err != nil || string(writable[0]) != "t" {
+			return 0, &pgconn.PgError{Severity: "ERROR", Code: pgerrcode.ReadOnlySQLTransaction, Message: "default_transaction_read_only is on"}
+		}
 	}
 	if string(row[1]) == "t" {
 		if row, err = lastRow(ctx, conn, "SAVEPOINT message; "+writeWALSQL); err == nil {
