@@ -95,7 +95,8 @@ func (p *pass) writeStatus() (g writeGap, failing, proven bool) {
 			// tick, because that probe may be hanging.
 			committed := r.CommittedAfter(p.in.Now.Add(-timing.RecentCommit)) && r.Outcome.Probing < tick
 			// Members run no write probes while the primary is paused, so no commit is required then.
-			proven = proven || committed || p.state.Paused != nil
+			// A commit on a primary that is being replaced says nothing about the next one.
+			proven = proven || committed && !p.state.Operation.BarrierBegun() || p.state.Paused != nil
 		}
 	}
 	if len(gaps) == 0 || len(gaps) < len(paths) {
@@ -151,8 +152,9 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 // The function needs reports from a majority, because any majority includes a member of the previous leader's
 // majority. Witnesses do not count, because they do not observe writes.
 func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
-	ended, ok := p.state.LastOutageEnd(p.in.Now)
-	recorded := ok && !ended.Before(p.in.Since)
+	recorded := slices.ContainsFunc(p.state.Changes, func(c cluster.Change) bool {
+		return c.Outage && !c.At.Before(p.in.Since) && !c.At.After(p.in.Now) // The clock of an earlier leader may have been ahead.
+	})
 	if recorded || p.in.Now.Sub(p.in.Since) >= lookbackWindow {
 		return writeGap{}, false
 	}
