@@ -28,7 +28,7 @@ func (p *pass) availableVoters(is func(member string, r cluster.Report) bool) []
 }
 
 // whyBlocked returns the evidence that the network has kept a majority from using the server b for the duration wait, or
-// nil. The majority must be able to use another server, so that a fault of all hosts moves nothing.
+// nil. That same majority must be able to use another server, so that a fault of all hosts moves nothing.
 func (p *pass) whyBlocked(b *cluster.Backend, wait time.Duration) *cause.Cause {
 	why := &cause.Cause{Code: cause.NoNewConnections}
 	why.Members = p.availableVoters(func(member string, r cluster.Report) bool {
@@ -43,7 +43,10 @@ func (p *pass) whyBlocked(b *cluster.Backend, wait time.Duration) *cause.Cause {
 		return true
 	})
 	isUsable := func(other *cluster.Backend) bool {
-		return other.Name != b.Name && other.Up() && p.usableByMajority(other)
+		users := p.availableVoters(func(member string, r cluster.Report) bool {
+			return slices.Contains(why.Members, member) && canUse(r, other)
+		})
+		return other.Name != b.Name && other.Up() && len(users) >= p.majority()
 	}
 	if !p.watchesBlockages() || len(why.Members) < p.majority() || !slices.ContainsFunc(p.activeBackends(), isUsable) {
 		return nil
@@ -60,12 +63,15 @@ func (p *pass) mayOverflow(b *cluster.Backend) bool {
 	})
 }
 
-// usableByMajority reports whether a majority has no blockage on its way to b, and has had no long one lately.
+// canUse reports whether a member has no blockage on its way to b, and has had no long one lately.
+func canUse(r cluster.Report, b *cluster.Backend) bool {
+	blockage := r.BlockageToServer(b)
+	return !blockage.Lasted(0) && blockage.For < timing.OutageAfter
+}
+
+// usableByMajority reports whether canUse holds for a majority.
 func (p *pass) usableByMajority(b *cluster.Backend) bool {
-	return len(p.availableVoters(func(_ string, r cluster.Report) bool {
-		blockage := r.BlockageToServer(b)
-		return !blockage.Lasted(0) && blockage.For < timing.OutageAfter
-	})) >= p.majority()
+	return len(p.availableVoters(func(_ string, r cluster.Report) bool { return canUse(r, b) })) >= p.majority()
 }
 
 // whyBlockedPrimary returns the reason for a failover from the primary b because of a blockage, or nil.

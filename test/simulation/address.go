@@ -131,6 +131,9 @@ func (s *sim) assertHeld(prev *cluster.State, c *cluster.Command, old bool) {
 			return
 		}
 	}
+	if s.blockage.only == holder.host && s.blockage.of == cluster.LargePackets {
+		return
+	}
 	s.fail("S8: the address leaves %s, which is there and reaches all: %s", holder.name, c)
 }
 

@@ -25,6 +25,10 @@ func (s *sim) planFaults() {
 		s.healed += startWait
 		return
 	}
+	if s.shape.blocked && s.planBlockage() {
+		s.after(s.healed, s.heal)
+		return
+	}
 	if s.shape.maxLoss > 0 {
 		s.planLosses()
 	}

@@ -64,6 +64,8 @@ type lastProbe struct {
 	// heard is how long before the time answered the standby last received a message from its primary. It is
 	// 0 if the server was not streaming.
 	heard time.Duration
+
+	blockage cluster.BlockageWatch
 }
 
 // evidence returns the timing evidence that accompanies the last probe result. A host's kernel acknowledges
@@ -309,6 +311,7 @@ func (m *member) report() cluster.Report {
 			r.Probes = append(r.Probes, out)
 		}
 	})
+	m.reportBlockage(&r)
 	if m.agent != nil {
 		r.Local = m.agent.report()
 		r.Drained = m.client.drained(m.state.Operation)
@@ -357,6 +360,7 @@ func (m *member) probe(v *server, then func()) {
 		}
 		changed := o.Alive != g.result.Alive || o.Role != g.result.Role || o.Timeline != g.result.Timeline
 		g.result = o
+		m.checkPath(g, v, asked)
 		if then != nil {
 			then()
 		} else if changed {

@@ -52,6 +52,7 @@ const (
 	waitsFromProcessStart        // the primary's time to start counts from the start of the members (S4)
 	lossUnbounded                // the leader ignores the record of the commits (S5)
 	surplusIgnored               // an agent rewinds its server whatever commits it has (S6)
+	blockageForgotten            // a member does not report a blockage that has just ended (S4)
 	lastMutant
 )
 
@@ -66,7 +67,7 @@ func (m mutant) String() string {
 		"witness is fit", "cut off is fit", "marker overlooked", "wiped voter votes",
 		"change not recorded", "shown is in force", "spare names", "warning overlooked",
 		"any copy kept", "chosen is holder", "list shrinks alone", "link not recorded", "copied control file trusted",
-		"waits from process start", "loss unbounded", "surplus ignored",
+		"waits from process start", "loss unbounded", "surplus ignored", "blockage forgotten",
 	}[m]
 }
 

@@ -181,7 +181,7 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	}
 	switch c.Kind {
 	case cluster.KindBegin:
-		if c.Operation == cluster.Failover && prev.Primary == c.Backend {
+		if !s.assertBlocked(c) && c.Operation == cluster.Failover && prev.Primary == c.Backend {
 			s.assertLost(c.Backend)
 		}
 	case cluster.KindAdoptPrimary:

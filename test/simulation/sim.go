@@ -37,7 +37,8 @@ type sim struct {
 	truth     truth
 	healed    time.Duration // the time at which all faults end
 
-	stalled bool // no standby receives WAL
+	stalled  bool // no standby receives WAL
+	blockage blockage
 
 	violation error
 	out       func(string) // receives the lines of the trace; nil if tracing is off
@@ -70,6 +71,7 @@ type shape struct {
 
 	maxLoss   time.Duration // failover.max_loss; 0 for no limit
 	coldStart bool          // the only fault is a power failure of all hosts
+	blocked   bool          // one host or all have a blockage
 	version13 bool          // pg_rewind behaves like that of PostgreSQL 13
 }
 
@@ -87,6 +89,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	version13, seed := seed&version13Seeds != 0, seed&^version13Seeds
 	bounded, seed := seed&boundedSeeds != 0, seed&^boundedSeeds
 	coldStart, seed := seed&coldStartSeeds != 0, seed&^coldStartSeeds
+	blocked, seed := seed&blockedSeeds != 0, seed&^blockedSeeds
 	s := &sim{seed: seed, mutant: m, rng: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), out: out}
 	if s.keys = defaultTimers(); drawn {
 		s.keys = drawTimers(seed)
@@ -99,6 +102,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	if s.shape.upgrades = upgrades; upgrades { // pgproxy upgrade refuses an operator's synchronous_standby_names
 		s.shape.sync, s.shape.meddling, s.shape.faults = "", false, s.shape.faults/3
 	}
+	s.shape.blocked = blocked
 	s.healed = 16*time.Second + s.between(0, 10*time.Second)
 	if s.shape.coldStart = coldStart; bounded || coldStart {
 		s.limitLoss()

@@ -87,7 +87,8 @@ func TestSchedules(t *testing.T) {
 			more = append(more, updateSeeds+kind+uint64(n)+*first)
 		}
 		more = append(more, version13Seeds+uint64(n)+*first, version13Seeds+guaranteedSeeds+uint64(n)+*first,
-			boundedSeeds+uint64(n)+*first, coldStartSeeds+uint64(n)+*first)
+			boundedSeeds+uint64(n)+*first, coldStartSeeds+uint64(n)+*first,
+			blockedSeeds+uint64(n)+*first, blockedSeeds+guaranteedSeeds+uint64(n)+*first)
 	}
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
@@ -125,7 +126,7 @@ func TestSchedules(t *testing.T) {
 		"acknowledged", "lost", "promotions", "abandon", "begin", "end", "mark rebuild", "recover", "recovered", "sync",
 		"agent: rewind", "agent: rebuild", "agent: fence", "agent: kill", "agent: stop cleanly", "agent: restart as primary",
 		"members wiped", "leaders", "burdened", "trouble", "catch up", "restored", "slot lost", "slot survived", "control file copied",
-		"cold starts", "beyond max loss", "commits kept", "agent: examine",
+		"cold starts", "beyond max loss", "commits kept", "agent: examine", "all hosts blocked", "blocked: failover", "blocked: switchover",
 		"site off", "site isolated", "site unprotected", "catch up at the site", "stayed at the site", "left the site", "survived a site",
 		"upgraded", "downgrade", "rollback by restart", "rollback by promote", "restart standby", "restarted in place", "disk: restarted in place",
 		"disk: given", "disk: go alone", "disk: rejoin", "disk: cut", "disk: abandon", "disk: unfence-peer", "split brains",
@@ -198,6 +199,7 @@ func TestMutants(t *testing.T) {
 		copiedControlTrusted:  {"S6", 500, 1},
 		waitsFromProcessStart: {"S4", 500, 1},
 		lossUnbounded:         {"S5", 500, 1},
+		blockageForgotten:     {"S4", 500, 1},
 		surplusIgnored:        {"S6", 500, 1},
 	} {
 		t.Run(m.String(), func(t *testing.T) {
@@ -206,6 +208,8 @@ func TestMutants(t *testing.T) {
 				seed := cmp.Or(i, want.known)
 				if m == waitsFromProcessStart {
 					seed += coldStartSeeds
+				} else if m == blockageForgotten {
+					seed += blockedSeeds
 				} else if m >= lossUnbounded {
 					seed += boundedSeeds
 				} else if m == copiedControlTrusted {

@@ -136,7 +136,7 @@ func (v *server) sendTo(to *sender) {
 func (v *server) receive(from *server, log []record, timeline uint32, history []cluster.Fork) {
 	v.receiver.heard = v.sim.now
 	n := len(v.log)
-	if len(log) <= n || v.sim.stalled && !from.stopping {
+	if len(log) <= n || v.sim.stalled && !from.stopping || v.sim.blockage.stallsWAL(from.host, v.host) {
 		return
 	}
 	if n > 0 && v.log[n-1] != log[n-1] {
