@@ -108,7 +108,7 @@ type Entry struct {
 	database     string
 	current      atomic.Pointer[Schema] // never nil; replaced only while mu is held
 	lastAttempt  atomic.Int64           // monotonic time at which the last load attempt ended
-	lastDuration atomic.Int64           // duration of that attempt
+	lastDuration atomic.Int64           // duration of the last attempt that no standby has answered
 	confirmed    atomic.Int64           // monotonic time up to which the catalog is known to have all DDL; 0 before the first load
 	used         atomic.Bool            // a session has relied on the catalog since the last refresh began
 	queued       atomic.Bool

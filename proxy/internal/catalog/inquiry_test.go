@@ -102,3 +102,26 @@ func TestBlockedLoadsDoNotHoldUpOthers(t *testing.T) {
 		})
 	}
 }
+
+// TestLostPrimaryDelaysNoLaterLoad checks the first statement after a failover, during which a load has waited for the old primary.
+func TestLostPrimaryDelaysNoLaterLoad(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCrowdedTest(t)
+		w.noConnection.Store(true)
+		d := w.logIn(t, "app")
+		load := w.catalogs.Load
+		w.catalogs.Load = func(ctx context.Context, database string) (*lb.Catalog, bool, error) {
+			await(ctx, nil, 2*time.Second)
+			cat, _, err := load(ctx, database)
+			return cat, true, err
+		}
+		advance(time.Minute)
+		d.AwaitLoad(t.Context())
+		advance(500 * time.Millisecond)
+		w.catalogs.Load = load
+		d.rest()
+		if wait := statementWait(t, d); wait >= inquiryWait || d.Current().Unconfirmed {
+			t.Errorf("after %v, the schema is %+v; want a confirmed one in less than %v", wait, d.Current(), inquiryWait)
+		}
+	})
+}

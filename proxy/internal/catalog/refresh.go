@@ -239,7 +239,9 @@ func (r *refresh) finish(ctx context.Context, cat *lb.Catalog, behind bool, err 
 		}
 	}
 	now := monotonic.Now()
-	d.lastDuration.Store(now - r.began)
+	if !behind { // Otherwise the time may have gone by in waiting for a lost primary, and must not delay the load from the next one.
+		d.lastDuration.Store(now - r.began)
+	}
 	d.failing.Store(d.failures >= 2)
 	d.attempts.Add(1)
 	if d.lastAttempt.Swap(now) == 0 {
