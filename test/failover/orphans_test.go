@@ -66,6 +66,11 @@ func TestSessionsOfDeadHost(t *testing.T) {
 		return names != ""
 	})
 
+	// The promise leaves out a session that the member has not yet announced to the agents, which takes up to 50 ms.
+	await.Until(t, "the member's sessions are a second old", func(ctx context.Context) error {
+		return answers(ctx, primary, "SELECT now() - backend_start > '1s' FROM pg_stat_activity WHERE application_name = 'slot'", "t")
+	})
+
 	must(powerOff(dead))
 	died := time.Now()
 	must(gate.PgConn().Conn().Close())
