@@ -495,6 +495,9 @@ func (s *Server) checkKeeps(reports cluster.Reports, member, address string) err
 	if reports[member].Leaving {
 		return conflict("%s is stopping", member)
 	}
+	if why := whyBlocked(reports, member); why != "" {
+		return conflict("%s; see pgproxy status", why)
+	}
 	if why := reports.CannotServe(member, time.Now(), state.Timers().GiveUp()); why != "" {
 		return conflict("%s cannot serve clients: %s", member, why)
 	}

@@ -79,6 +79,9 @@ func (s *Server) awaitAgents(ctx context.Context, backends ...*cluster.Backend) 
 		}
 		if i := slices.IndexFunc(backends, func(b *cluster.Backend) bool { return agentReport(reports, b.Agent, b.Name) == nil }); i >= 0 {
 			err = conflict("the agent of %s (member %s) does not report to the leader", backends[i].Name, backends[i].Agent)
+			if why := whyBlocked(reports, backends[i].Agent); why != "" {
+				err = conflict("%v, because %s; see pgproxy status", err, why)
+			}
 		}
 		return err == nil
 	})

@@ -96,7 +96,7 @@ func StateOf(err error) cluster.ServerState {
 		// The server is alive but rejects the agent.
 		return cluster.ServerUnknown
 	}
-	if exhaustion.Caused(err) {
+	if exhaustion.Caused(err) || exhaustion.NoPorts(err) {
 		// pgproxy ran out of a resource, so the server was never contacted.
 		return cluster.ServerUnknown
 	}
