@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -81,6 +82,16 @@ func (p *prober) noteConnect(blocked cluster.Traffic, began time.Time) {
 	}
 }
 
+// noteReconnect records a login at peer if the retained connection no longer reaches the server's host.
+func (p *prober) noteReconnect(peer net.Addr) {
+	tcp, isTCP := peer.(*net.TCPAddr)
+	if old := p.retained.Load(); isTCP && old != nil && old.Unacknowledged() >= p.cfg.Load().Timeout {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.mu.reconnected, p.mu.peer = time.Now(), tcp.AddrPort()
+	}
+}
+
 // blocked reports whether new connections fail although the retained one works.
 func (p *prober) blocked() bool {
 	p.mu.Lock()
@@ -109,6 +120,7 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo, noCon
 		p.noteConnect(dialfault.Of(err), l.began)
 	}
 	if err == nil {
+		p.noteReconnect(raw.RemoteAddr())
 		c := pgprobe.Keep(pg, raw, p.request)
 		if l.info, l.err = p.firstQuery(ctx, c, last); l.err == nil || ctx.Err() != nil {
 			p.retain(c)

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"log/slog"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -74,6 +75,9 @@ type prober struct {
 		noLogin   time.Time // start of the first unanswered login since the last answered one
 
 		blockage cluster.BlockageWatch // of new connections, while the retained one works
+
+		reconnected time.Time      // see cluster.Observation
+		peer        netip.AddrPort // see cluster.Observation
 
 		loginRefused string // server's error if it rejected the monitor role's last login, otherwise empty
 
@@ -267,6 +271,9 @@ func (p *prober) observation(a outcome) cluster.Observation {
 		Backend: p.target.Name, Address: p.target.Address,
 		At: a.done, ProbeDuration: a.done.Sub(a.started), Err: a.err, LoginRefused: p.loginRefused(),
 	}
+	p.mu.Lock()
+	o.Reconnected, o.Peer = p.mu.reconnected, p.mu.peer
+	p.mu.Unlock()
 	switch f := a.info; {
 	case a.err == nil:
 		o.Alive, o.Ready = true, true

@@ -143,6 +143,7 @@ func (u *Upstream) runBackground(ctx context.Context) {
 	wg.Go(func() { u.notifyCommitWaits(ctx) })
 	wg.Go(func() { u.followLineage(ctx) })
 	wg.Go(func() { u.relieveStandbys(ctx) })
+	wg.Go(func() { u.endForgotten(ctx) })
 	u.cluster.Run(ctx)
 }
 

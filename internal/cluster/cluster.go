@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"net/netip"
 	"strconv"
 	"strings"
 	"time"
@@ -98,6 +99,10 @@ type Observation struct {
 	Refused      bool  // the host refused the connection, so the server is not Alive
 	// FailingSince is the start of the first of those failed probes. Only the probing member knows it.
 	FailingSince time.Time
+	// Reconnected is when a new connection last worked while the probes' old one got no TCP acknowledgments, and Peer is the
+	// server's end of it. A firewall may have forgotten the open connections. Only the probing member knows them.
+	Reconnected time.Time
+	Peer        netip.AddrPort
 	// StartsOrStops is true if the server refuses all new sessions with SQLSTATE 57P03.
 	StartsOrStops bool
 	// NoPositions is the error of a Ready server that refuses the WAL functions. Its timeline, WAL positions and

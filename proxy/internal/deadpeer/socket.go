@@ -18,17 +18,32 @@ func silence(info *unix.TCPInfo) time.Duration {
 	return time.Duration(min(info.Last_ack_recv, info.Last_data_recv)) * time.Millisecond
 }
 
+// keepaliveOptions holds TCP_KEEPIDLE and TCP_KEEPINTVL, in seconds.
+type keepaliveOptions struct{ idle, interval int }
+
+func keepaliveOf(fd int) keepaliveOptions {
+	return keepaliveOptions{option(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE), option(fd, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL)}
+}
+
+// set applies the options. Every TCP socket accepts them.
+func (k keepaliveOptions) set(fd int) {
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, k.interval)
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, k.idle)
+}
+
+// option returns an option that every TCP socket has.
+func option(fd, level, name int) int {
+	value, _ := unix.GetsockoptInt(fd, level, name)
+	return value
+}
+
 // keepaliveTime returns the silence after which keepalives would end the connection, or 0 if they are off.
 func keepaliveTime(fd int) time.Duration {
-	option := func(level, name int) int {
-		value, _ := unix.GetsockoptInt(fd, level, name) // every TCP socket has these options
-		return value
-	}
-	if option(unix.SOL_SOCKET, unix.SO_KEEPALIVE) == 0 {
+	if option(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE) == 0 {
 		return 0
 	}
-	const tcp = unix.IPPROTO_TCP
-	return time.Duration(option(tcp, unix.TCP_KEEPIDLE)+option(tcp, unix.TCP_KEEPCNT)*option(tcp, unix.TCP_KEEPINTVL)) * time.Second
+	k := keepaliveOf(fd)
+	return time.Duration(k.idle+option(fd, unix.IPPROTO_TCP, unix.TCP_KEEPCNT)*k.interval) * time.Second
 }
 
 // end makes all reads and writes fail, so that the owner of the socket closes it. Closing then discards the data in flight,
@@ -38,13 +53,17 @@ func end(fd int) {
 	_ = unix.Shutdown(fd, unix.SHUT_RDWR)
 }
 
-// peerOf returns the address of the peer, or "" if the connection has ended.
-func peerOf(fd int) string {
-	switch address, _ := unix.Getpeername(fd); a := address.(type) {
+// addressOf returns the result of Getpeername or Getsockname as text, or "" if the connection has ended.
+func addressOf(address unix.Sockaddr, _ error) string {
+	switch a := address.(type) {
 	case *unix.SockaddrInet4:
-		return netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port)).String()
+		return textOf(netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port)))
 	case *unix.SockaddrInet6:
-		return netip.AddrPortFrom(netip.AddrFrom16(a.Addr).Unmap(), uint16(a.Port)).String()
+		return textOf(netip.AddrPortFrom(netip.AddrFrom16(a.Addr), uint16(a.Port)))
 	}
 	return ""
+}
+
+func textOf(a netip.AddrPort) string {
+	return netip.AddrPortFrom(a.Addr().Unmap().WithZone(""), a.Port()).String()
 }

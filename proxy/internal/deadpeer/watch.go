@@ -1,6 +1,6 @@
 // Package deadpeer ends the TCP connections whose peer has stopped responding while data is in flight. The kernel sends
 // no keepalives then, and retransmits for about 15 minutes. TCP_USER_TIMEOUT would shorten that, but it also ends the
-// connection of a live peer that does not read (tcp(7)).
+// connection of a live peer that does not read (tcp(7)). The package also ends the connections that a firewall has forgotten.
 package deadpeer
 
 import (
@@ -31,6 +31,8 @@ type Socket interface {
 // Watch inspects sockets periodically, so that reads and writes cost nothing extra. The zero value is ready to use, and
 // is safe for concurrent use.
 type Watch struct {
+	testing sync.Map // has a key for each peer for which EndForgotten runs
+
 	mu struct {
 		sync.Mutex
 		added []Socket
@@ -64,11 +66,16 @@ func (w *Watch) Run(ctx context.Context, others iter.Seq[Socket], keepalive func
 			return
 		case <-time.After(min(max(keepalive()/sweepsPerLimit, minInterval), maxInterval)):
 		}
-		w.mu.Lock()
-		all := slices.Clone(w.mu.added)
-		w.mu.Unlock()
-		suspects = sweep(slices.AppendSeq(all, others), suspects, log)
+		suspects = sweep(w.sockets(others), suspects, log)
 	}
+}
+
+// sockets returns the added sockets and those in others.
+func (w *Watch) sockets(others iter.Seq[Socket]) []Socket {
+	w.mu.Lock()
+	all := slices.Clone(w.mu.added)
+	w.mu.Unlock()
+	return slices.AppendSeq(all, others)
 }
 
 // fatalSilence returns the silence that a connection has reached in the last sweep before its keepalive time.
@@ -89,7 +96,7 @@ func sweep(all []Socket, before map[Socket]bool, log *slog.Logger) (suspects map
 			}
 			ended, suspected := before[socket]
 			if limit := keepaliveTime(fd); suspected && !ended && limit > 0 && silence(info) >= fatalSilence(limit) {
-				log.Warn("closing a connection whose peer has stopped responding", "peer", peerOf(fd), "after", silence(info))
+				log.Warn("closing a connection whose peer has stopped responding", "peer", addressOf(unix.Getpeername(fd)), "after", silence(info))
 				end(fd)
 				ended = true
 			}

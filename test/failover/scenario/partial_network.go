@@ -16,14 +16,17 @@ import (
 // hostFilters has the nftables rules of each fault of a host's network, for the chains "in" and "out". The loopback
 // interface is exempt.
 var hostFilters = map[string][]string{
-	"large-in-dropped":   {"in meta length > 1000 drop"},
-	"large-out-dropped":  {"out meta length > 1000 drop"},
-	"new-in-dropped":     {"in tcp flags & (syn | ack) == syn drop"},
-	"new-in-rejected":    {"in tcp flags & (syn | ack) == syn reject with icmpx admin-prohibited"},
-	"new-5432-dropped":   {"in tcp dport 5432 tcp flags & (syn | ack) == syn drop"},
-	"new-5432-rejected":  {"in tcp dport 5432 tcp flags & (syn | ack) == syn reject with tcp reset"},
-	"new-out-dropped":    {"out tcp flags & (syn | ack) == syn drop"},
-	"packets-share-lost": {"in numgen random mod 100 < 3 drop", "out numgen random mod 100 < 3 drop"},
+	"large-in-dropped":    {"in meta length > 1000 drop"},
+	"large-out-dropped":   {"out meta length > 1000 drop"},
+	"new-in-dropped":      {"in tcp flags & (syn | ack) == syn drop"},
+	"new-in-rejected":     {"in tcp flags & (syn | ack) == syn reject with icmpx admin-prohibited"},
+	"new-5432-dropped":    {"in tcp dport 5432 tcp flags & (syn | ack) == syn drop"},
+	"new-5432-rejected":   {"in tcp dport 5432 tcp flags & (syn | ack) == syn reject with tcp reset"},
+	"new-out-dropped":     {"out tcp flags & (syn | ack) == syn drop"},
+	"established-dropped": {"in tcp flags & syn == 0 drop"},
+	"open-forgotten":      {"in tcp flags & syn == syn ct mark set 1", "in meta l4proto tcp ct mark != 1 drop"},
+	"open-reset":          {"in tcp flags & syn == syn ct mark set 1", "in meta l4proto tcp ct mark != 1 reject with tcp reset"},
+	"packets-share-lost":  {"in numgen random mod 100 < 3 drop", "out numgen random mod 100 < 3 drop"},
 }
 
 // breakNetwork causes a fault of the kind partial.Network.
@@ -65,21 +68,27 @@ func demanding(connect ledger.Connect) ledger.Connect {
 	for len(large) < 20_000 { // Random text is not compressed.
 		large += rand.Text()
 	}
+	exec := func(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
+		ctx, cancel := context.WithTimeout(ctx, partial.WriterTimeout)
+		defer cancel()
+		_, err := conn.Exec(ctx, sql, args...)
+		return err
+	}
 	return func(ctx context.Context) (*pgx.Conn, error) {
-		if conn, err := connect(ctx); err == nil { // This takes a connection out of the pool. Both calls fail.
-			_, _ = conn.Exec(ctx, "SELECT pg_terminate_backend(pg_backend_pid())")
-			_ = conn.Close(ctx)
+		if conn, err := connect(ctx); err == nil { // This takes a connection out of the pool, and so always fails.
+			_ = exec(ctx, conn, "SELECT pg_terminate_backend(pg_backend_pid())")
+			ledger.HangUp(conn)
 		}
 		conn, err := connect(ctx)
 		if err != nil {
 			return nil, err
 		}
-		_, err = conn.Exec(ctx, "SELECT pg_logical_emit_message(true, 'large', $1::text)", large)
+		err = exec(ctx, conn, "SELECT pg_logical_emit_message(true, 'large', $1::text)", large)
 		if err == nil {
-			_, err = conn.Exec(ctx, "SELECT $1::text", large)
+			err = exec(ctx, conn, "SELECT $1::text", large)
 		}
 		if err != nil {
-			_ = conn.Close(ctx) // The statement's error is the cause.
+			ledger.HangUp(conn)
 			return nil, err
 		}
 		return conn, nil

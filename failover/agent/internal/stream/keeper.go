@@ -4,6 +4,9 @@
 //
 // A break counts if both the health checks of the primary and the WAL receiver have had no response for longer than a
 // tolerated silence. When the same run of that primary responds again, the Keeper ends the old sender and then the receiver.
+//
+// A firewall that forgets the open connections interrupts the health checks only briefly. That counts as a break if the
+// receiver has had no message since they reconnected, although it has lacked WAL for longer than a tolerated silence.
 package stream
 
 import (
@@ -30,6 +33,9 @@ const (
 	stepTimeout = 3 * time.Second
 	// slowConnect is the age from which a WAL receiver that is still connecting has long gaps between its attempts.
 	slowConnect = 3 * time.Second
+	// forgottenFor is how long after the health checks have reconnected the receiver's connection may be a forgotten one. Its own
+	// keepalives end it earlier.
+	forgottenFor = time.Minute
 )
 
 // Deps holds what a Keeper needs. The fields without a comment are those of agent.Deps or local.Server.
@@ -51,6 +57,7 @@ type Keeper struct {
 	deps    Deps
 	started time.Time // start of the primary that responded last; zero if none has
 	broken  time.Time // when the current break began to count; zero if there is none
+	lacking time.Time // since when the receiver has been silent and lacked WAL after a reconnection; zero if it has not
 }
 
 // New returns a Keeper.
@@ -74,6 +81,9 @@ func (k *Keeper) check(ctx context.Context) {
 	switch primary := s.UpPrimary(); {
 	case primary == nil || !k.deps.IdleStandby():
 	case o.Ready:
+		if k.forgotten(ctx, &o, long) {
+			k.broken = o.Reconnected
+		}
 		if !k.broken.IsZero() && (k.started.IsZero() || k.started.Equal(o.PostmasterAt)) {
 			k.deps.Log.Info("the primary responds again; replacing the interrupted replication connection", "from", primary.Name)
 			if err := errors.Join(k.endSender(ctx, primary), k.endReceiver(ctx)); err != nil && ctx.Err() == nil {
@@ -84,6 +94,24 @@ func (k *Keeper) check(ctx context.Context) {
 	case k.broken.IsZero() && !o.FailingSince.IsZero() && o.At.Sub(o.FailingSince) > long && k.silentFor(ctx, long):
 		k.broken = time.Now()
 	}
+}
+
+// forgotten reports whether the receiver has had no message since the health checks reconnected, and has lacked WAL for d.
+func (k *Keeper) forgotten(ctx context.Context, o *cluster.Observation, d time.Duration) bool {
+	var rows [][]string
+	if passed := time.Since(o.Reconnected); passed < forgottenFor {
+		ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+		defer cancel()
+		// After an error, the receiver's own timeouts still apply.
+		rows, _ = query.Rows(ctx, k.deps.Conn, "SELECT pid FROM pg_stat_wal_receiver WHERE last_msg_receipt_time < "+ago(passed)+
+			" AND latest_end_lsn < "+sqlquote.Literal(o.LSN.String()))
+	}
+	if len(rows) == 0 {
+		k.lacking = time.Time{}
+	} else if k.lacking.IsZero() {
+		k.lacking = time.Now()
+	}
+	return len(rows) > 0 && time.Since(k.lacking) > d
 }
 
 // ago returns the SQL expression for the time d before now, on the server's clock.

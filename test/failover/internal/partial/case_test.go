@@ -35,7 +35,7 @@ func TestFaultsAreTheWholeProduct(t *testing.T) {
 		Directory:  3 * 3 * 3,
 
 		SharedMemory: 1,
-		Network:      3 * 10,
+		Network:      3 * 13,
 	}
 	if !reflect.DeepEqual(count, want) {
 		t.Errorf("faults by kind: %v, want %v", count, want)
