@@ -76,7 +76,7 @@ func (c cluster) survivesFailover(lab *netlab.Lab, primary, survivor string) {
 }
 
 // TestFormKeepsData follows docs/automation.md through the refusals, an interrupted founding on the one host with data,
-// and the reinstallation of that host.
+// and the reinstallation of that host, and then of a majority.
 func TestFormKeepsData(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
@@ -140,10 +140,17 @@ func TestFormKeepsData(t *testing.T) {
 	s.reinstall("h2", "h2")
 	s.reinstall("h1", "h1")
 	both(s.form+" --wait 10s", s.form+" --wait 10s", "pgproxy takeover")
+	h3.run("pgproxy takeover --yes --accept-loss")
+	h3.awaitOutput("pgproxy status || true", "^primary h3 ")
+	s.all(func(_ string, m *machine) { m.run(s.form) })
+	h3.run("pgproxy status --wait 50s")
+	if got := s.hosts["h1"].sql("app", "TABLE kept"); got != "42\n" {
+		t.Errorf("after the takeover, the table has %q, want 42", got)
+	}
 }
 
 // TestFormWithWitness founds a cluster across a partition, with a witness first in the list and a standby that exists
-// already. It then replaces the witness with a copy of the members' secret.
+// already. It then revokes the secret, and replaces the witness with a copy of the members' new one.
 func TestFormWithWitness(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
@@ -166,8 +173,20 @@ func TestFormWithWitness(t *testing.T) {
 	s.all(func(_ string, m *machine) { m.wantEffect(form, changed) })
 	h2.run("pgproxy status --wait 50s | grep '^primary h3 ' && test -e /var/lib/postgresql/15/main/adopted")
 
-	s.secret = h3.run("cat /etc/pgproxy/secret")
-	s.reinstall("h1", "h1").wantEffect(form, changed)
+	rotation := readProcedure(t, "security.md", "Rotating the cluster secret")
+	h3.follow("", rotation.step(1))
+	rotated := h3.run("cat /etc/pgproxy/secret.new")
+	s.all(func(_ string, m *machine) {
+		m.runWithInput(rotated, "install -o postgres -g postgres -m 600 /dev/stdin /etc/pgproxy/secret.new")
+	})
+	for step := 2; step <= 4; step++ {
+		commands := rotation.step(step)
+		s.all(func(_ string, m *machine) { m.follow("", commands) })
+	}
+	h1 := s.reinstall("h1", "h1")
+	h1.wantRefusal(form, "has another secret")
+	h1.runWithInput(rotated, "install -m 600 /dev/stdin form.secret")
+	h1.wantEffect(form, changed)
 	h2.run("pgproxy status --wait 50s")
 	s.survivesFailover(s.lab, "h3", "h2")
 }
