@@ -600,7 +600,7 @@ suites:
     stage: change
     takes: 20m
     needs: build packages-deps deps-failover
-    folders: internal/readiness failover/agent/readiness... failover/agent/internal/local cmd/pgproxy/internal/member/readiness.go
+    folders: internal/readiness failover/agent/readiness... failover/agent/internal/check failover/agent/internal/local cmd/pgproxy/internal/member/readiness.go
     steps:
       - {test: test/packages, run: ^TestActs$, flags: "-act-seed ${ACT_SEED:-$RUN_SEED}"}
 

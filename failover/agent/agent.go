@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/archive"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/check"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/commits"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
@@ -69,6 +70,7 @@ type Agent struct {
 	orphans     orphans.Keeper
 	update      *update.Keeper
 	commits     *commits.Keeper
+	readiness   *check.Keeper
 	work        *workWatch
 
 	// These topics belong to the loop and its steps. Each owns its fields, and points back to the Agent.
@@ -78,7 +80,8 @@ type Agent struct {
 	extensions extensionChecker
 	upgrade    upgradeKeeper
 	restorer   restorer
-	readiness  readinessWatch
+
+	checkMember func(context.Context) []cluster.Defect // see AlsoCheck; may be nil
 
 	checkpoints checkpointSeries
 	// checkpointRequests carries the requests of Checkpoints to the main loop, which replies with the series.
@@ -204,7 +207,7 @@ func assemble(cfg Config, deps Deps, dir string) *Agent {
 	a.disk.path, a.disk.segment = a.server.DataDir, func() uint64 { return a.server.Layout().Segment }
 	a.addKeepers()
 	a.work, a.checkpointRequests = newWorkWatch(a.server), make(chan chan *checkpointRun)
-	a.slots.a, a.problems.a, a.extensions.a, a.upgrade.a, a.restorer.a, a.readiness.a = a, a, a, a, a, a
+	a.slots.a, a.problems.a, a.extensions.a, a.upgrade.a, a.restorer.a = a, a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
 	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path(pgupgrade.ArchivingRecord), archive.Off.Names()...)
 	a.restoreCommand = a.server.AutoConf.NewOverride(a.files.path("restore_command.json"), noRestoreCommand.Names()...)
@@ -240,7 +243,7 @@ func (a *Agent) Local() *cluster.Local {
 	l.Comparison.Pending = l.Comparison.Pending && l.Server != cluster.ServerHung
 	a.work.report(&l)
 	a.problems.report(&l)
-	a.readiness.report(&l)
+	a.readiness.Report(&l)
 	a.synchronous.Report(&l)
 	if l.Server == cluster.ServerPrimary {
 		l.WALGivenUp, l.VacuumHeld = a.slots.givenUp(), *cmp.Or(a.slots.vacuumHeld.Load(), new([]cluster.VacuumHold))
@@ -310,7 +313,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	if a.deps.Managed {
 		a.background.Go(func() { a.stream.Run(ctx) })
 		a.background.Go(func() { a.commits.Run(ctx) })
-		a.background.Go(func() { a.readiness.run(ctx) })
+		a.background.Go(func() { a.readiness.Run(ctx) })
 		a.background.Go(func() { a.orphans.Run(ctx, a.server.Conn, a.log) })
 		a.timelines.Load()
 		a.background.Go(func() { a.timelines.Run(ctx) })

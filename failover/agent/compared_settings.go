@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
@@ -53,7 +54,7 @@ const rulesInterval = time.Minute
 type comparedRules struct {
 	rules   []string
 	digests cluster.Values
-	invalid string // result of invalidLineQuery
+	invalid string // result of local.InvalidLineQuery
 	loaded  string // pg_conf_load_time before they were read
 	at      time.Time
 }
@@ -95,11 +96,6 @@ func (a *Agent) readComparedRules(ctx context.Context, conn query.Conn) (c compa
 	return c, nil
 }
 
-// invalidLineQuery returns the place of the first line for which the server rejects its HBA file, or NULL. It leaves out
-// the error, which can quote a password. A line with only a warning has a type. file_name exists from PostgreSQL 16 on.
-const invalidLineQuery = `SELECT (SELECT concat_ws(' of ', 'line ' || line_number, to_jsonb(r) ->> 'file_name')
-	FROM pg_hba_file_rules r WHERE type IS NULL LIMIT 1)`
-
 // InvalidHBALine returns the place of an error in the server's HBA file, such as "line 7", or "" if there is none.
 // readAt is when the agent has last read the file. It does so within seconds after a reload.
 func (a *Agent) InvalidHBALine() (place string, readAt time.Time) {
@@ -122,7 +118,7 @@ func (f *problemFinder) updateRules(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	invalid, err := query.Row(ctx, conn, invalidLineQuery)
+	invalid, err := query.Row(ctx, conn, local.InvalidLineQuery)
 	if err == nil {
 		rules.invalid, rules.loaded, rules.at = invalid[0], row[0], time.Now()
 		f.rules.Store(&rules)

@@ -8,10 +8,10 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
@@ -21,19 +21,6 @@ import (
 // configuration.
 const maxConfigFileSize = 4 << 20
 
-// postgresNames are the files and directories that PostgreSQL itself keeps at the top level of a data
-// directory (PostgreSQL manual, "Database File Layout").
-var postgresNames = []string{
-	"PG_VERSION", "base", "global", "current_logfiles", "postmaster.pid", "postmaster.opts", "standby.signal",
-	"recovery.signal", "backup_label", "backup_label.old", "backup_manifest", "tablespace_map", "tablespace_map.old",
-	"pg_commit_ts", "pg_dynshmem", "pg_logical", "pg_multixact", "pg_notify", "pg_replslot", "pg_serial", "pg_snapshots", "pg_stat",
-	"pg_stat_tmp", "pg_subtrans", "pg_tblspc", "pg_twophase", "pg_wal", "pg_xact", "pg_internal.init", "autoprewarm.blocks",
-}
-
-func isPostgresFile(name string) bool {
-	return slices.Contains(postgresNames, name) || strings.HasPrefix(name, "pgsql_tmp") || strings.HasSuffix(name, ".tmp")
-}
-
 // isLogDirectory reports whether name is one of the default names of the server log directory.
 func isLogDirectory(name string) bool { return name == "log" || name == "pg_log" }
 
@@ -41,7 +28,7 @@ func isLogDirectory(name string) bool { return name == "log" || name == "pg_log"
 // Every other name may be a configuration file, key or certificate of this server, which files from another
 // server must not replace.
 func isNotConfiguration(name string) bool {
-	return isPostgresFile(name) || isLogDirectory(name) || name == "lost+found" || name == "core" || strings.HasPrefix(name, "core.") || name == markerInData
+	return datadir.IsPostgresFile(name) || isLogDirectory(name) || name == "lost+found" || name == "core" || strings.HasPrefix(name, "core.") || name == markerInData
 }
 
 // saveConfiguration copies the configuration files from dataDir to the agent's directory, where they survive

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -120,7 +121,7 @@ func (d *diskProbe) write(dir string) {
 	errorText, noSpace := "", false
 	if disk.Exists(filepath.Join(dir, "PG_VERSION")) {
 		wal := disk.Resolve(filepath.Join(dir, "pg_wal"))
-		full, filling := disk.Full(serverDirs(dir), d.segment())
+		full, filling := disk.Full(datadir.ServerDirs(dir), d.segment())
 		dataErr, walErr := writeProbeFile(filepath.Join(dir, probeFile)), createUnnamed(wal)
 		errorText = cmp.Or(full, describeWriteError(dir, dataErr), describeWriteError(wal, walErr))
 		// A file system that is only read-only is not filling.

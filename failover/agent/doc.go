@@ -39,6 +39,7 @@
 //
 //	archive, logical, settings, synchronous   the keepers; each declares what it needs (keepers.go)
 //	timelines                                 the keeper that knows the foreign timelines in the archive
+//	check                                     the keeper that finds what a failover or a restart would lack
 //	orphans                                   the keeper that ends the sessions of dead members
 //	stream                                    the keeper that reconnects a standby after a broken link
 //	update                                    the keeper that notices a minor update

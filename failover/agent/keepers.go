@@ -65,6 +65,7 @@ func (a *Agent) addKeepers() {
 		Releases: a.slots.releases,
 	})
 	a.commits = commits.NewKeeper(commits.Deps{Backend: d.Backend, Conn: s.Conn, Log: a.log, State: d.State, WAL: a.primaryWAL})
+	a.readiness = a.newCheck()
 	a.update = update.New(update.Deps{
 		Postmaster: func() int { return int(a.postmasterPID.Load()) },
 		Replaced:   func() bool { return inspected().Update != nil },

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/check"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
@@ -117,7 +118,7 @@ func (a *Agent) Lacks(ctx context.Context) []string {
 	if !a.deps.Managed || a.deps.State().Backend(a.deps.Backend) == nil {
 		return nil
 	}
-	return a.describeDefects(a.checkReadiness(ctx))
+	return a.readiness.Lacks(ctx)
 }
 
 // Servers describes the servers of a cluster to Missing.
@@ -148,41 +149,18 @@ func Missing(ctx context.Context, cfg Config, backend, password string, servers 
 		return nil, fmt.Errorf("servers has the type %T, but must be agent.Servers or a slice of backends", servers)
 	}
 	a := assemble(cfg, Deps{Backend: backend, Password: password, Bounds: func() Bounds { return bounds }, ReplicationAddress: s.ReplicationAddress}, "")
-	c := a.newCheck(s.Backends, s.Identified)
-	c.add(partHost, cfg.defects()...)
-	result := c.run(ctx)
-	return append(a.describeDefects(result), a.Weaknesses(ctx)...), result.err
+	texts, err := a.readiness.Missing(ctx, s.Backends, s.Identified)
+	return append(texts, a.Weaknesses(ctx)...), err
 }
 
 // VersionNeeded is the end of each text that TooOld returns.
-const VersionNeeded = "pgproxy needs PostgreSQL 13 or later"
+const VersionNeeded = check.VersionNeeded
 
 // TooOld returns a warning if the named server, which conn leads to, has an unsupported version. Otherwise it
 // returns "".
 func TooOld(backend string, conn *pgconn.PgConn) string {
-	if text := tooOld(conn); text != "" {
+	if text := check.TooOld(conn); text != "" {
 		return backend + ": " + text
-	}
-	return ""
-}
-
-func tooOld(conn *pgconn.PgConn) string {
-	version, _, _ := strings.Cut(conn.ParameterStatus("server_version"), " ")
-	var major int
-	if _, err := fmt.Sscanf(version, "%d", &major); err != nil || major >= 13 {
-		return ""
-	}
-	return fmt.Sprintf("the server has version %s, but %s", version, VersionNeeded)
-}
-
-// releaseWithSyncFix returns the minor release that the given server_version_num has to be updated to, so
-// that commits wait for a synchronous standby right from the start of the server. It returns "" if the
-// version already has that fix. See the release notes of May 2025: "Fix race condition in handling of
-// synchronous_standby_names immediately after startup".
-func releaseWithSyncFix(version uint64) (newer string) {
-	major, minor := version/10000, version%10000
-	if first := map[uint64]uint64{13: 21, 14: 18, 15: 13, 16: 9, 17: 5}[major]; minor < first {
-		return fmt.Sprintf("%d.%d", major, first)
 	}
 	return ""
 }

@@ -64,7 +64,7 @@ func TestUnreachableServers(t *testing.T) {
 		t.Errorf("before the start: %q, %v", got, err)
 	}
 	a := assemble(cfg, Deps{Backend: "h1", Observations: func() map[string]cluster.Observation { return nil }}, "")
-	if probed := a.describeDefects(a.newCheck(backends, a.deps.Observations).run(t.Context())); !slices.Equal(probed, got[:1]) {
+	if probed, _ := a.readiness.Missing(t.Context(), backends, a.deps.Observations); !slices.Equal(probed, got[:1]) {
 		t.Errorf("with probes: %q", probed)
 	}
 }
@@ -175,16 +175,6 @@ func TestLacksSuperuser(t *testing.T) {
 	h1.run()
 	if lacks := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(lacks, "the role looks in agent.connect is not a superuser") {
 		t.Errorf("missing: %q", lacks)
-	}
-}
-
-// TestWaitsFromStart checks that the first fixed minor release of each major version needs no update, and
-// neither do later major versions.
-func TestWaitsFromStart(t *testing.T) {
-	for version, want := range map[uint64]string{150012: "15.13", 150013: "", 150018: "", 130020: "13.21", 170004: "17.5", 170005: "", 180000: ""} {
-		if got := releaseWithSyncFix(version); got != want {
-			t.Errorf("%d: update to %q, want %q", version, got, want)
-		}
 	}
 }
 

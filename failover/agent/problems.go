@@ -115,14 +115,14 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.LocalProblem{Kind: kind.String(), Detail: detail})
 	}
-	full, _ := disk.Full(tablespaces(f.a.server.DataDir()), 0)
+	full, _ := disk.Full(datadir.Tablespaces(f.a.server.DataDir()), 0)
 	// Report a full tablespace here, because the test writes that detect other write failures do not touch
 	// tablespaces.
 	if full != "" && primary {
 		add(cluster.ProblemWritesFail, full)
 	}
 	var users []string
-	if _, filling := disk.Full(serverDirs(f.a.server.DataDir()), s.layout.Segment); filling != "" {
+	if _, filling := disk.Full(datadir.ServerDirs(f.a.server.DataDir()), s.layout.Segment); filling != "" {
 		add(cluster.ProblemDiskFilling, filling)
 		users = f.a.spaceUsers(ctx)
 	}
@@ -183,7 +183,7 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	for _, p := range f.lastSettingProblems {
 		add(p.Kind, p.Detail)
 	}
-	if note := f.a.readiness.note(); note != "" {
+	if note := f.a.readiness.Note(); note != "" {
 		add(cluster.ProblemUnprepared, note)
 	}
 	f.found.Store(&all)
@@ -304,15 +304,4 @@ func (f *problemFinder) whyNoReplay(ctx context.Context, s *inspection) (string,
 		return "replay is blocked by these sessions: " + sessions, nil
 	}
 	return "its log may say why", nil
-}
-
-// tablespaces returns the paths of the tablespace links in the data directory dir.
-func tablespaces(dir string) []string {
-	links, _ := filepath.Glob(filepath.Join(dir, "pg_tblspc", "*"))
-	return links
-}
-
-// serverDirs returns the directories of a server that may be on different disks.
-func serverDirs(dir string) []string {
-	return append([]string{dir, filepath.Join(dir, "pg_wal")}, tablespaces(dir)...)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,36 +15,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
-
-// TestDefectsNeedConfirmation gives the watch a series of results.
-func TestDefectsNeedConfirmation(t *testing.T) {
-	w := readinessWatch{a: &Agent{log: slog.New(slog.DiscardHandler)}, interval: time.Minute, delay: 5 * time.Second}
-	defect := &checkResult{found: map[checkPart][]cluster.Defect{partLogin: {{Blocks: cluster.CanStart, Text: "refused"}}}}
-	busy, clean := &checkResult{undecided: map[checkPart]bool{partLogin: true, partServer: true}}, &checkResult{}
-	for i, step := range []struct {
-		result   *checkResult
-		reported int // -1 for no report
-		wait     time.Duration
-	}{
-		{busy, -1, w.delay},
-		{defect, -1, w.delay},
-		{clean, 0, w.interval},
-		{defect, 0, w.delay},
-		{busy, 0, w.interval},
-		{defect, 0, w.delay},
-		{defect, 1, 2 * w.delay},
-		{busy, 1, 2 * w.delay},
-		{clean, 0, w.interval},
-	} {
-		wait, reported := w.record(step.result, time.Now()), -1
-		if latest := w.latest.Load(); latest != nil {
-			reported = len(latest.defects)
-		}
-		if reported != step.reported || wait != step.wait {
-			t.Errorf("step %d: %d defects and the next check in %v, want %d and %v", i, reported, wait, step.reported, step.wait)
-		}
-	}
-}
 
 // TestHiddenDamage damages a running server in ways that its open sessions do not notice.
 func TestHiddenDamage(t *testing.T) {

@@ -309,7 +309,7 @@ func checkRefillable(dir string) error {
 // directories and swap it in.
 func (a *Agent) checkReplaceable() error {
 	data := a.server.DataDir()
-	for _, link := range serverDirs(data) {
+	for _, link := range datadir.ServerDirs(data) {
 		if dir := disk.Resolve(link); link == data || dir != link {
 			if err := a.checkSiblingDir(dir); err != nil {
 				return err

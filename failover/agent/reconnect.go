@@ -38,7 +38,7 @@ type receiver struct {
 // If source admits the role only for replication, the lock cannot be taken, and change is called without it.
 func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backend, before receiver, change func() error) error {
 	lockConn, err := a.connectTo(ctx, source, false)
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && !isTransient(pg.Code) {
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && !query.IsTransient(pg.Code) {
 		if err := change(); err != nil {
 			return err
 		}

@@ -103,11 +103,6 @@ func (a *Agent) commitsMayWait(source *cluster.Backend) bool {
 		slices.ContainsFunc(o.KeepsLog, func(s cluster.Slot) bool { return s.Name == a.slotOn(source) })
 }
 
-// isTransient reports whether a login that failed with this SQLSTATE may succeed a little later.
-func isTransient(code string) bool {
-	return code == pgerrcode.CannotConnectNow || code == pgerrcode.TooManyConnections || code == pgerrcode.AdminShutdown
-}
-
 // setUpstream sets primary_conninfo and primary_slot_name on a running standby and waits until they are in
 // effect. It needs no new login, which the server may no longer accept.
 func (a *Agent) setUpstream(ctx context.Context, conninfo, slot string) error {

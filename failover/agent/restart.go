@@ -84,7 +84,7 @@ func (a *Agent) describeRestart(ctx context.Context, mustStart bool) (check clus
 	}
 	defer query.Close(conn)
 	if mustStart {
-		if err := a.checkStartFiles(ctx, conn); err != nil {
+		if err := a.readiness.CheckStart(ctx, conn); err != nil {
 			return check, err
 		}
 	}
@@ -107,7 +107,7 @@ func (a *Agent) describeRestart(ctx context.Context, mustStart bool) (check clus
 
 // restartLimits returns the values of datadir.StandbyLimits now and after a restart.
 func (a *Agent) restartLimits(ctx context.Context, conn query.Conn, options []string) ([]cluster.Limit, error) {
-	running, err := queryLimits(ctx, conn)
+	running, err := local.QueryLimits(ctx, conn)
 	if err != nil {
 		return nil, err
 	}

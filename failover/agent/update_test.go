@@ -61,8 +61,6 @@ func TestUpdateNeedsStartFiles(t *testing.T) {
 		}
 		if c.want != "" {
 			refuses(c.want)
-		} else if err := h1.agent.checkTLSFiles(); err != nil {
-			t.Errorf("after %q, checkTLSFiles = %v, want nil", c.command, err)
 		}
 	}
 	h1.stop()

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
@@ -132,7 +133,7 @@ func (k *upgradeKeeper) checkDirectories(p *pgupgrade.Plan, f *pgupgrade.Facts) 
 	case len(foreign) > 0:
 		return fmt.Errorf("%s has files that do not belong to PostgreSQL: %s; move them elsewhere", dir, strings.Join(foreign, ", "))
 	}
-	for _, link := range serverDirs(dir) {
+	for _, link := range datadir.ServerDirs(dir) {
 		if own := disk.Resolve(link); link == dir || own != link {
 			if err := disk.CheckSibling(own); err != nil {
 				return fmt.Errorf("%s cannot be replaced: %w; move it into a directory that belongs to the server's user%s", own, err, strings.Replace(pgupgrade.Manual, "; ", ", or ", 1))

@@ -99,6 +99,7 @@ var imports = map[string]struct {
 	"failover/agent/internal/autoconf":    {[]string{agent + "datadir", agent + "disk", agent + "poll", agent + "query"}, "the writer of postgresql.auto.conf must not depend on its users"},
 	"failover/agent/internal/local":       {[]string{"internal/cluster", "internal/pgupgrade", agent + "autoconf", agent + "datadir", agent + "disk", agent + "poll", agent + "query"}, "the local server must not depend on the loop or the keepers that use it"},
 	"failover/agent/internal/archive":     {belowKeepers, keepersApart},
+	"failover/agent/internal/check":       {append([]string{"internal/pgwire", "internal/readiness"}, belowKeepers...), keepersApart},
 	"failover/agent/internal/logical":     {belowKeepers, keepersApart},
 	"failover/agent/internal/commits":     {belowKeepers, keepersApart},
 	"failover/agent/internal/timelines":   {belowKeepers, keepersApart},

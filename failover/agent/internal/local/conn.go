@@ -110,3 +110,8 @@ func StateOf(err error) cluster.ServerState {
 	// A server that closes connections is starting up or shutting down.
 	return cluster.ServerStarting
 }
+
+// InvalidLineQuery returns the place of the first line for which the server rejects its HBA file, or NULL. It leaves out
+// the error, which can quote a password. A line with only a warning has a type. file_name exists from PostgreSQL 16 on.
+const InvalidLineQuery = `SELECT (SELECT concat_ws(' of ', 'line ' || line_number, to_jsonb(r) ->> 'file_name')
+	FROM pg_hba_file_rules r WHERE type IS NULL LIMIT 1)`

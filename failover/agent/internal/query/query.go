@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
@@ -74,3 +75,8 @@ func Text(r *pgconn.Result) [][]string {
 
 // PgError returns the error response of a server that err wraps, if there is one.
 func PgError(err error) (*pgconn.PgError, bool) { return errors.AsType[*pgconn.PgError](err) }
+
+// IsTransient reports whether a login that failed with this SQLSTATE may succeed a little later.
+func IsTransient(code string) bool {
+	return code == pgerrcode.CannotConnectNow || code == pgerrcode.TooManyConnections || code == pgerrcode.AdminShutdown
+}

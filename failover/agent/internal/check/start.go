@@ -1,4 +1,4 @@
-package agent
+package check
 
 import (
 	"context"
@@ -31,9 +31,9 @@ import (
 // resolveTimeout keeps a silent name server from using up the time of a check.
 const resolveTimeout = 2 * time.Second
 
-// checkStartFiles returns an error if the running server would not start again, or would then not work as it does now.
-func (a *Agent) checkStartFiles(ctx context.Context, conn query.Conn) error {
-	c := a.newCheck(a.deps.State().Backends, nil)
+// CheckStart returns an error if the running server would not start again, or would then not work as it does now.
+func (k *Keeper) CheckStart(ctx context.Context, conn query.Conn) error {
+	c := k.newPass(k.deps.State().Backends, nil)
 	err := c.checkStart(ctx, conn)
 	for _, d := range c.result.defects() {
 		if d.Blocks&cluster.CanStart != 0 {
@@ -44,7 +44,7 @@ func (a *Agent) checkStartFiles(ctx context.Context, conn query.Conn) error {
 }
 
 // cannotStart records that the server would not start because of err, unless that is nil.
-func (c *readinessCheck) cannotStart(err error, advice string) {
+func (c *pass) cannotStart(err error, advice string) {
 	if err != nil {
 		c.add(partServer, cluster.Defect{Blocks: cluster.CanStart, Text: oneLine(err), Advice: advice})
 	}
@@ -56,15 +56,15 @@ const startQuery = `SELECT current_setting('data_checksums'), (SELECT count(*) F
 	` + local.LibraryDirectory + `, current_setting('server_version_num'), pg_current_logfile(), pg_is_in_recovery()`
 
 // checkStart checks everything that a start reads.
-func (c *readinessCheck) checkStart(ctx context.Context, conn query.Conn) error {
-	c.cannotStart(c.a.server.CheckVolumes(), "")
+func (c *pass) checkStart(ctx context.Context, conn query.Conn) error {
+	c.cannotStart(c.deps.Server.CheckVolumes(), "")
 	row, err := query.Row(ctx, conn, startQuery)
 	if err != nil {
 		return err
 	}
 	r := query.Reader{Row: row}
 	c.server.Checksums, c.server.OtherSlots = r.Text() == "on", int(r.Number())
-	c.server.RewindOnly = !c.server.OnDRBD && c.a.checkReplaceable() != nil
+	c.server.RewindOnly = !c.server.OnDRBD && c.deps.CanRebuild() != nil
 	libraries, version, logFile := r.Text(), r.Number(), r.Text()
 	inRecovery := r.Text() == "t"
 	if inRecovery {
@@ -84,7 +84,7 @@ func (c *readinessCheck) checkStart(ctx context.Context, conn query.Conn) error 
 	c.checkLibraries(libraries)
 	c.checkMovedFiles()
 	c.checkOutsideFiles(logFile)
-	c.cannotStart(c.a.checkTLSFiles(), "correct that file on "+c.server.Name)
+	c.cannotStart(c.k.checkTLSFiles(), "correct that file on "+c.server.Name)
 	c.checkPassphrase()
 	return errors.Join(r.Err, c.checkRules(ctx, conn))
 }
@@ -102,7 +102,7 @@ const valuesQuery = `SELECT s.name, s.setting, s.source = 'command line',
 	WHERE s.name IN (%s)`
 
 // readValues fills in c.values. It returns false if the query fails, or the server's program rejects the files.
-func (c *readinessCheck) readValues(ctx context.Context, conn query.Conn) (valid bool, err error) {
+func (c *pass) readValues(ctx context.Context, conn query.Conn) (valid bool, err error) {
 	names := slices.Concat(fileSettings, readiness.StartSettings)
 	for _, s := range readiness.Settings(c.server) {
 		names = append(names, s.Name)
@@ -118,13 +118,13 @@ func (c *readinessCheck) readValues(ctx context.Context, conn query.Conn) (valid
 		return false, err
 	}
 	c.values = readiness.Values{Running: map[string]string{}, Configured: map[string]string{}}
-	host, err := c.a.server.Startup()
+	host, err := c.deps.Server.Startup()
 	if err != nil {
 		c.cannotStart(err, "correct that file on "+c.server.Name)
 		return false, nil
 	}
 	// The agent cannot see the options that a start command or pg_ctl adds, and assumes that they stay as they are.
-	hiddenOptions := c.a.cfg.StartCommand != "" || len(host.Control) > 0
+	hiddenOptions := c.deps.StartCommand || len(host.Control) > 0
 	ask := map[string]bool{"shared_preload_libraries": true} // Each question costs a process, and any one judges all files.
 	kept := map[string]bool{}
 	for _, row := range rows {
@@ -135,7 +135,7 @@ func (c *readinessCheck) readValues(ctx context.Context, conn query.Conn) (valid
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(ask)) {
-		value, err := c.a.server.ConfiguredValue(ctx, slices.Concat(c.a.server.ConfigOption(), host.Options), name)
+		value, err := c.deps.Server.ConfiguredValue(ctx, slices.Concat(c.deps.Server.ConfigOption(), host.Options), name)
 		if ctx.Err() != nil {
 			return false, ctx.Err()
 		} else if err != nil { // A reload ignores such files too, so the agent could not point the server at a new primary.
@@ -151,7 +151,7 @@ func (c *readinessCheck) readValues(ctx context.Context, conn query.Conn) (valid
 
 // checkListenNames finds a name in listen_addresses that does not resolve, and without which the other hosts could not
 // connect after a restart. getent uses the C library as the server does, whose sources this program may lack.
-func (c *readinessCheck) checkListenNames(ctx context.Context) {
+func (c *pass) checkListenNames(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	const notFound = 2 // exit status of getent
@@ -178,7 +178,7 @@ func hostMemory() (m readiness.Memory) {
 }
 
 // checkLibraries looks for the libraries that a start, a login and a standby load. dir is local.LibraryDirectory.
-func (c *readinessCheck) checkLibraries(dir string) {
+func (c *pass) checkLibraries(dir string) {
 	for _, name := range []string{"shared_preload_libraries", "session_preload_libraries"} {
 		advice := "install that library on " + c.server.Name
 		if running := c.values.Running[name]; running == "" && c.values.Configured[name] != "" {
@@ -199,12 +199,12 @@ const rulesQuery = `SELECT json_build_object('rules', (SELECT json_agg(to_jsonb(
 
 // checkRules checks the HBA file. Real logins judge the rules that are in effect. The rules of an edited file take
 // effect with the next reload, which is part of every promotion, so they are compared with the needed logins.
-func (c *readinessCheck) checkRules(ctx context.Context, conn query.Conn) error {
-	file := c.a.server.Layout().HBAFile
+func (c *pass) checkRules(ctx context.Context, conn query.Conn) error {
+	file := c.deps.Server.Layout().HBAFile
 	if file != "" && !c.checkAccess(file, unix.R_OK, cluster.CanStart) {
 		return nil
 	}
-	invalid, err := query.Row(ctx, conn, invalidLineQuery)
+	invalid, err := query.Row(ctx, conn, local.InvalidLineQuery)
 	if err != nil {
 		return err
 	} else if invalid[0] != "" {
@@ -223,7 +223,7 @@ func (c *readinessCheck) checkRules(ctx context.Context, conn query.Conn) error 
 	edited := changedAfter(hba.File, loaded) || slices.ContainsFunc(hba.Rules, func(r readiness.Rule) bool { return changedAfter(r.File, loaded) })
 	inEffect := !edited && c.values.Configured["ssl"] == c.values.Running["ssl"]
 	var refused, lines, refusedBefore []string
-	if before := c.a.readiness.refusedByRules.Load(); before != nil && !inEffect {
+	if before := c.k.refusedByRules.Load(); before != nil && !inEffect {
 		refusedBefore = *before
 	}
 	try := func(who string, attempt readiness.Attempt, line string) {
@@ -241,7 +241,7 @@ func (c *readinessCheck) checkRules(ctx context.Context, conn query.Conn) error 
 		}
 	}
 	for i := range c.backends {
-		from, known := ipOf(c.a.addressOf(&c.backends[i]))
+		from, known := ipOf(c.deps.Peers.Address(&c.backends[i]))
 		for _, l := range readiness.ReplicationLogins(c.replication.User) {
 			if known && c.backends[i].Name != c.server.Name {
 				try(fmt.Sprintf("the role %s from %s", l.User, from), readiness.Attempt{Login: l, From: from}, readiness.ReplicationLine(l.User, from))
@@ -249,7 +249,7 @@ func (c *readinessCheck) checkRules(ctx context.Context, conn query.Conn) error 
 		}
 	}
 	if inEffect {
-		c.a.readiness.refusedByRules.Store(&lines)
+		c.k.refusedByRules.Store(&lines)
 	} else if len(refused) > 0 {
 		c.add(partServer, cluster.Defect{
 			Blocks: cluster.AllAbilities, Advice: admitAdvice(c.server.Name, lines...),

@@ -1,4 +1,4 @@
-package agent
+package check
 
 import (
 	"context"
@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -40,8 +41,8 @@ var programVersion = regexp.MustCompile(`\) (\d+)`)
 
 // checkPrograms checks that the programs run, and belong to the major version of the data. It returns false if the
 // server's own program does not.
-func (c *readinessCheck) checkPrograms(ctx context.Context) (serverRuns bool) {
-	content, err := os.ReadFile(filepath.Join(c.a.server.DataDir(), "PG_VERSION"))
+func (c *pass) checkPrograms(ctx context.Context) (serverRuns bool) {
+	content, err := os.ReadFile(filepath.Join(c.deps.Server.DataDir(), "PG_VERSION"))
 	if err != nil {
 		c.cannotStart(err, "restore that file on "+c.server.Name)
 		return false
@@ -49,7 +50,7 @@ func (c *readinessCheck) checkPrograms(ctx context.Context) (serverRuns bool) {
 	want := strings.TrimSpace(string(content))
 	for _, p := range readiness.Programs(c.server.OnDRBD) {
 		d := cluster.Defect{Blocks: p.Blocks, Advice: "reinstall PostgreSQL " + want + " on " + c.server.Name}
-		out, err := c.a.server.Command(ctx, p.Name, "--version").Output()
+		out, err := c.deps.Server.Command(ctx, p.Name, "--version").Output()
 		absent := errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)
 		switch m := programVersion.FindSubmatch(out); {
 		case ctx.Err() != nil:
@@ -73,16 +74,16 @@ func (c *readinessCheck) checkPrograms(ctx context.Context) (serverRuns bool) {
 }
 
 // asOwner returns a shell command that runs as the server's user, because that user controls the paths.
-func (c *readinessCheck) asOwner(command string) string {
+func (c *pass) asOwner(command string) string {
 	return "sudo -u " + c.ownerName() + " " + command
 }
 
-func (c *readinessCheck) ownerName() string {
-	return readiness.Word(osuser.Name(c.a.server.Owner().Uid))
+func (c *pass) ownerName() string {
+	return readiness.Word(osuser.Name(c.deps.Server.Owner().Uid))
 }
 
 // checkAccess reports whether the server has the given access to path, and records a defect if it does not.
-func (c *readinessCheck) checkAccess(path string, mode uint32, blocks cluster.Ability) bool {
+func (c *pass) checkAccess(path string, mode uint32, blocks cluster.Ability) bool {
 	err := unix.Access(path, mode)
 	if err == nil {
 		return true
@@ -100,16 +101,16 @@ func (c *readinessCheck) checkAccess(path string, mode uint32, blocks cluster.Ab
 }
 
 // giveBack returns the advice to give a file or a directory to the server's user.
-func (c *readinessCheck) giveBack(path string) string {
+func (c *pass) giveBack(path string) string {
 	path = readiness.Word(disk.Resolve(path))
 	return readiness.Run(c.server.Name, "sudo chown -hR "+c.ownerName()+": "+path+" && "+c.asOwner("chmod -R u+rwX "+path))
 }
 
 // checkDataDirectory checks the data directory, the directories in it, and the files that prevent a start.
-func (c *readinessCheck) checkDataDirectory(version uint64) {
-	data := c.a.server.DataDir()
+func (c *pass) checkDataDirectory(version uint64) {
+	data := c.deps.Server.DataDir()
 	var info unix.Stat_t
-	if unix.Stat(data, &info) == nil && (info.Mode&0o027 != 0 || info.Uid != c.a.server.Owner().Uid) {
+	if unix.Stat(data, &info) == nil && (info.Mode&0o027 != 0 || info.Uid != c.deps.Server.Owner().Uid) {
 		err := fmt.Errorf("the data directory %s must belong to %s and have the mode 0700 or 0750, but has the mode %04o", data, c.ownerName(), info.Mode&0o777)
 		c.cannotStart(err, readiness.Run(c.server.Name, "sudo chown -h "+c.ownerName()+": "+readiness.Word(data)+" && "+c.asOwner("chmod 700 "+readiness.Word(data))))
 	}
@@ -121,8 +122,8 @@ func (c *readinessCheck) checkDataDirectory(version uint64) {
 			c.cannotStart(errors.New("the directory "+dir+" is missing"), readiness.Run(c.server.Name, c.asOwner("mkdir -p -m 700 "+readiness.Word(dir))))
 		}
 	}
-	dirs := append(tablespaces(data), filepath.Join(data, "pg_wal", "archive_status"))
-	for _, name := range postgresNames {
+	dirs := append(datadir.Tablespaces(data), filepath.Join(data, "pg_wal", "archive_status"))
+	for _, name := range datadir.PostgresNames {
 		if info, err := os.Stat(filepath.Join(data, name)); err == nil && info.IsDir() {
 			dirs = append(dirs, filepath.Join(data, name))
 		}
@@ -143,14 +144,14 @@ func (c *readinessCheck) checkDataDirectory(version uint64) {
 			c.cannotStart(errors.New("the running server has the file "+path), readiness.Run(c.server.Name, c.asOwner("rm "+readiness.Word(path))))
 		}
 	}
-	c.checkInodes(serverDirs(data))
+	c.checkInodes(datadir.ServerDirs(data))
 }
 
 // checkStandbySignal checks the file that a promotion removes. The server exits if it is missing then.
-func (c *readinessCheck) checkStandbySignal() {
-	path := filepath.Join(c.a.server.DataDir(), "standby.signal")
+func (c *pass) checkStandbySignal() {
+	path := filepath.Join(c.deps.Server.DataDir(), "standby.signal")
 	missing := func(path string) bool { return errors.Is(unix.Access(path, unix.F_OK), fs.ErrNotExist) }
-	if missing(path) && missing(filepath.Join(c.a.server.DataDir(), "recovery.signal")) {
+	if missing(path) && missing(filepath.Join(c.deps.Server.DataDir(), "recovery.signal")) {
 		c.add(partServer, cluster.Defect{
 			Blocks: cluster.CanLead, Text: "the standby's file " + path + " is missing, so it would crash during its promotion",
 			Advice: readiness.Run(c.server.Name, c.asOwner("touch "+readiness.Word(path))),
@@ -159,13 +160,13 @@ func (c *readinessCheck) checkStandbySignal() {
 }
 
 // checkAutoConf reports whether the server can read postgresql.auto.conf. PostgreSQL would ignore the file otherwise.
-func (c *readinessCheck) checkAutoConf() bool {
-	path := autoconf.Path(c.a.server.DataDir())
+func (c *pass) checkAutoConf() bool {
+	path := autoconf.Path(c.deps.Server.DataDir())
 	return !disk.Exists(path) || c.checkAccess(path, unix.R_OK, cluster.AllAbilities)
 }
 
 // checkMovedFiles checks the settings with which the server would use other files after a restart.
-func (c *readinessCheck) checkMovedFiles() {
+func (c *pass) checkMovedFiles() {
 	moved := func(name string) bool {
 		return disk.Resolve(c.values.Configured[name]) != disk.Resolve(c.values.Running[name])
 	}
@@ -183,11 +184,11 @@ func (c *readinessCheck) checkMovedFiles() {
 }
 
 // checkPassphrase finds an encrypted TLS key whose passphrase the server would ask for on a terminal.
-func (c *readinessCheck) checkPassphrase() {
-	settings, _ := c.a.server.FileSettings() // readValues has reported an error.
-	key := pgconf.TLSFiles(settings, c.a.server.DataDir())["ssl_key_file"]
+func (c *pass) checkPassphrase() {
+	settings, _ := c.deps.Server.FileSettings() // readValues has reported an error.
+	key := pgconf.TLSFiles(settings, c.deps.Server.DataDir())["ssl_key_file"]
 	// A preloaded library or the start command can supply the passphrase too.
-	supplied := settings["ssl_passphrase_command"] != "" || strings.Contains(settings["shared_preload_libraries"], "passphrase") || c.a.cfg.StartCommand != ""
+	supplied := settings["ssl_passphrase_command"] != "" || strings.Contains(settings["shared_preload_libraries"], "passphrase") || c.deps.StartCommand
 	if key == "" || supplied {
 		return
 	}
@@ -200,7 +201,7 @@ func (c *readinessCheck) checkPassphrase() {
 var encryptedKey = regexp.MustCompile(`(?m)^(-----BEGIN ENCRYPTED PRIVATE KEY|Proc-Type: 4,ENCRYPTED)`)
 
 // checkInodes finds a file system on which no file can be created, although it may have free space.
-func (c *readinessCheck) checkInodes(dirs []string) {
+func (c *pass) checkInodes(dirs []string) {
 	for _, dir := range dirs {
 		var st unix.Statfs_t
 		if unix.Statfs(dir, &st) == nil && st.Files > 0 && st.Ffree < minFreeInodes {
@@ -215,10 +216,10 @@ func (c *readinessCheck) checkInodes(dirs []string) {
 
 // checkOutsideFiles checks the sockets and the log that the configured settings name, and the agent's own files.
 // logFile is the collector's current file, or "".
-func (c *readinessCheck) checkOutsideFiles(logFile string) {
+func (c *pass) checkOutsideFiles(logFile string) {
 	running, configured := c.values.Running, c.values.Configured
 	inData := func(path string) string {
-		return pgconf.Resolve(filepath.Join(c.a.server.DataDir(), "PG_VERSION"), path)
+		return pgconf.Resolve(filepath.Join(c.deps.Server.DataDir(), "PG_VERSION"), path)
 	}
 	sockets := readiness.List(configured["unix_socket_directories"])
 	for _, dir := range sockets {
@@ -226,7 +227,7 @@ func (c *readinessCheck) checkOutsideFiles(logFile string) {
 			c.checkCreatable(inData(dir), "unix_socket_directories")
 		}
 	}
-	if cfg, err := c.a.server.ConnConfig(); err == nil {
+	if cfg, err := c.deps.Server.ConnConfig(); err == nil {
 		hasOwn := func(dirs []string) bool {
 			return slices.ContainsFunc(dirs, func(dir string) bool { return disk.Resolve(dir) == disk.Resolve(cfg.Host) })
 		}
@@ -235,8 +236,8 @@ func (c *readinessCheck) checkOutsideFiles(logFile string) {
 		}
 	}
 	// Without a start command, the agent passes the port itself.
-	if c.a.cfg.StartCommand != "" && configured["port"] != running["port"] {
-		if settings, _ := c.a.server.FileSettings(); settings["port"] != "" {
+	if c.deps.StartCommand && configured["port"] != running["port"] {
+		if settings, _ := c.deps.Server.FileSettings(); settings["port"] != "" {
 			c.cannotStart(fmt.Errorf("after a restart, the server would listen on port %s", configured["port"]), c.server.Set("port", running["port"]))
 		}
 	}
@@ -249,24 +250,24 @@ func (c *readinessCheck) checkOutsideFiles(logFile string) {
 			c.checkAccess(inData(logFile), unix.W_OK, cluster.CanStart)
 		}
 	}
-	if c.a.files.dir != "" && c.checkAccess(c.a.files.dir, fullAccess, cluster.AllAbilities) {
-		c.checkPassfile()
+	if c.deps.StateDir != "" && c.checkAccess(c.deps.StateDir, fullAccess, cluster.AllAbilities) {
+		c.add(partServer, c.deps.CheckPassfile()...)
 	}
 }
 
 // checkCreatable checks that the server can write into the directory that a setting names, or can create it.
-func (c *readinessCheck) checkCreatable(dir, setting string) {
+func (c *pass) checkCreatable(dir, setting string) {
 	existing := dir
 	for errors.Is(unix.Access(existing, unix.F_OK), fs.ErrNotExist) {
 		existing = filepath.Dir(existing)
 	}
 	err := unix.Access(existing, unix.W_OK|unix.X_OK)
-	commandMayCreate := c.a.cfg.StartCommand != "" && existing != dir // It may have more privileges.
+	commandMayCreate := c.deps.StartCommand && existing != dir // It may have more privileges.
 	if err == nil || commandMayCreate || c.onlySandboxed(err) {
 		return
 	}
 	advice := readiness.Run(c.server.Name, "sudo install -d -o "+c.ownerName()+" "+readiness.Word(dir))
-	ofPostgres := strings.Contains(dir, "postgres") || strings.Contains(dir, "pgsql") || strings.HasPrefix(dir, c.a.server.DataDir())
+	ofPostgres := strings.Contains(dir, "postgres") || strings.Contains(dir, "pgsql") || strings.HasPrefix(dir, c.deps.Server.DataDir())
 	if existing == dir && !ofPostgres { // A directory such as /var/log must keep its owner.
 		advice = fmt.Sprintf("let %s write there, or change %s on %s", c.ownerName(), setting, c.server.Name)
 	}
@@ -274,34 +275,18 @@ func (c *readinessCheck) checkCreatable(dir, setting string) {
 }
 
 // onlySandboxed reports whether err may come from pgproxy's own sandbox, outside which a start command runs the server.
-func (c *readinessCheck) onlySandboxed(err error) bool {
-	return c.a.cfg.StartCommand != "" && errors.Is(err, unix.EROFS)
-}
-
-// checkPassfile checks the file from which the server and its tools read the replication role's password. The agent's
-// own logins do not use it. libpq ignores the file if other users can read it.
-func (c *readinessCheck) checkPassfile() {
-	password, path := *c.a.password.Load(), c.a.files.passfile()
-	if password == "" {
-		return
-	}
-	content, _ := os.ReadFile(path)
-	if info, err := os.Stat(path); err != nil || info.Mode()&0o077 != 0 || string(content) != passfileLine(c.replication.User, password) {
-		c.add(partServer, cluster.Defect{
-			Blocks: cluster.CanFollow, Text: "pgproxy's password file " + path + " was changed or removed",
-			Advice: readiness.Run(c.server.Name, "sudo systemctl restart pgproxy"),
-		})
-	}
+func (c *pass) onlySandboxed(err error) bool {
+	return c.deps.StartCommand && errors.Is(err, unix.EROFS)
 }
 
 // checkRejoin checks that this server can be rewound and rebuilt, and can be the source for the others.
-func (c *readinessCheck) checkRejoin() {
-	a, data := c.a, c.a.server.DataDir()
+func (c *pass) checkRejoin() {
+	data := c.deps.Server.DataDir()
 	if !c.server.OnDRBD {
-		if err := a.checkReplaceable(); err != nil {
+		if err := c.deps.CanRebuild(); err != nil {
 			c.note("%v", err)
 		}
-		if err := a.checkUserFiles(data); err != nil {
+		if err := c.deps.CanRewind(data); err != nil {
 			c.add(partServer, cluster.Defect{Blocks: c.server.WithoutRewind(), Text: err.Error()})
 		}
 	} else if c.server.Others == 0 {
@@ -325,9 +310,9 @@ func (c *readinessCheck) checkRejoin() {
 	}
 	entries, _ := os.ReadDir(data) // checkDataDirectory has reported the error.
 	for _, e := range entries {
-		if !isPostgresFile(e.Name()) {
+		if !datadir.IsPostgresFile(e.Name()) {
 			_ = visit(e.Name(), nil)
 		}
 	}
-	_ = walkConfiguration(data, visit)
+	_ = c.deps.WalkConfiguration(data, visit)
 }

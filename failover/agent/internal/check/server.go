@@ -1,15 +1,16 @@
-package agent
+package check
 
 import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -18,7 +19,7 @@ import (
 )
 
 // checkServer checks the local server through conn, and returns its values of datadir.StandbyLimits.
-func (c *readinessCheck) checkServer(ctx context.Context, conn query.Conn) (limits datadir.Limits, err error) {
+func (c *pass) checkServer(ctx context.Context, conn query.Conn) (limits datadir.Limits, err error) {
 	row, err := query.Row(ctx, conn, "SELECT current_user, current_setting('is_superuser')")
 	if err != nil {
 		return limits, err
@@ -34,16 +35,16 @@ func (c *readinessCheck) checkServer(ctx context.Context, conn query.Conn) (limi
 		return limits, err
 	}
 	c.checkRejoin()
-	for _, check := range []func(context.Context, query.Conn) error{c.checkRoles, c.checkSyncNames, c.checkLeftovers} {
+	for _, check := range []func(context.Context, query.Conn) error{c.checkRoles, c.checkSyncNames, c.noteLeftovers} {
 		if err := check(ctx, conn); err != nil {
 			return limits, err
 		}
 	}
-	return queryLimits(ctx, conn)
+	return local.QueryLimits(ctx, conn)
 }
 
 // note records something that makes no failover fail.
-func (c *readinessCheck) note(format string, args ...any) {
+func (c *pass) note(format string, args ...any) {
 	c.add(partServer, cluster.Defect{Text: fmt.Sprintf(format, args...)})
 }
 
@@ -57,7 +58,7 @@ const roleQuery = `SELECT (SELECT json_build_object('exists', true, 'can_log_in'
 	FROM pg_roles r WHERE rolname = %s)`
 
 // checkRoles checks pgproxy's roles, which are the same on all servers.
-func (c *readinessCheck) checkRoles(ctx context.Context, conn query.Conn) error {
+func (c *pass) checkRoles(ctx context.Context, conn query.Conn) error {
 	for _, role := range []*readiness.Role{&c.replication, &c.monitor} {
 		unused := role.User == "" || role.Replication && c.server.OnDRBD && c.server.Others == 0
 		if unused {
@@ -102,8 +103,8 @@ const syncNamesQuery = `SELECT
 	current_setting('server_version_num')`
 
 // checkSyncNames checks which standbys confirm commits now, and which would do so if this server were the primary.
-func (c *readinessCheck) checkSyncNames(ctx context.Context, conn query.Conn) error {
-	a, known := c.a, []string{"''"}
+func (c *pass) checkSyncNames(ctx context.Context, conn query.Conn) error {
+	known := []string{"''"}
 	for _, b := range c.backends {
 		known = append(known, sqlquote.Literal(b.Name))
 	}
@@ -119,17 +120,17 @@ func (c *readinessCheck) checkSyncNames(ctx context.Context, conn query.Conn) er
 		c.note("synchronous_standby_names lets %s confirm commits, but it is not in backends: a failover waits for an operator, because that standby may be the only one with a commit", unknownStandbys)
 	}
 	names, namesErr := cluster.ParseSyncNames(r.Text())
-	if fixed := r.Text() == "t"; fixed && a.deps.State != nil && a.deps.State().Guarantee != nil {
+	if fixed := r.Text() == "t"; fixed && c.deps.State != nil && c.deps.State().Guarantee != nil {
 		c.note("synchronous_standby_names is set on the command line: as the primary, this server would not wait for the standbys that pgproxy chooses (failover.synchronous)")
 	}
-	if update := releaseWithSyncFix(r.Number()); update != "" && a.deps.Bounds().Synchronous {
+	if update := releaseWithSyncFix(r.Number()); update != "" && c.deps.Synchronous() {
 		c.note("this PostgreSQL version does not wait for synchronous standbys for a moment after each start (failover.synchronous): update it to PostgreSQL %s", update)
 	}
-	if namesErr != nil || a.synchronous.OwnsNames() { // The promotion sets a value that pgproxy manages.
+	if namesErr != nil || c.deps.OwnsSyncNames() { // The promotion sets a value that pgproxy manages.
 		return r.Err
 	}
-	listsItself := slices.ContainsFunc(names.Names, a.isOwnName)
-	others := slices.DeleteFunc(names.Names, a.isOwnName)
+	listsItself := slices.ContainsFunc(names.Names, c.deps.IsOwnName)
+	others := slices.DeleteFunc(names.Names, c.deps.IsOwnName)
 	if len(others) >= names.Num || slices.Contains(others, "*") {
 		return r.Err
 	}
@@ -142,36 +143,34 @@ func (c *readinessCheck) checkSyncNames(ctx context.Context, conn query.Conn) er
 	return r.Err
 }
 
-// leftoversQuery returns the recovery targets of a primary, and restore_command.
-const leftoversQuery = `SELECT (SELECT string_agg(name, ', ') FROM pg_settings WHERE name LIKE 'recovery_target%' AND name NOT IN ('recovery_target_timeline',
-		'recovery_target_action', 'recovery_target_inclusive') AND setting <> '' AND NOT pg_is_in_recovery()
-		AND NOT pending_restart), -- a target that has been removed stays in effect until the next start
-	current_setting('restore_command')`
+// TooOld returns a text if the server behind conn has an unsupported version, and otherwise "".
+func TooOld(conn *pgconn.PgConn) string {
+	version, _, _ := strings.Cut(conn.ParameterStatus("server_version"), " ")
+	var major int
+	if _, err := fmt.Sscanf(version, "%d", &major); err != nil || major >= 13 {
+		return ""
+	}
+	return fmt.Sprintf("the server has version %s, but %s", version, VersionNeeded)
+}
 
-// checkLeftovers notes the settings and slots that earlier work has left behind, and a missing restore_command.
-func (c *readinessCheck) checkLeftovers(ctx context.Context, conn query.Conn) error {
-	a, data := c.a, c.a.server.DataDir()
-	row, err := query.Row(ctx, conn, leftoversQuery)
-	if err != nil {
-		return err
+// releaseWithSyncFix returns the minor release that the given server_version_num has to be updated to, so
+// that commits wait for a synchronous standby right from the start of the server. It returns "" if the
+// version already has that fix. See the release notes of May 2025: "Fix race condition in handling of
+// synchronous_standby_names immediately after startup".
+func releaseWithSyncFix(version uint64) (newer string) {
+	major, minor := version/10000, version%10000
+	if first := map[uint64]uint64{13: 21, 14: 18, 15: 13, 16: 9, 17: 5}[major]; minor < first {
+		return fmt.Sprintf("%d.%d", major, first)
 	}
-	if row[0] != "" {
-		c.note("%s is left from a restore: if this server is started as a standby outside pgproxy, WAL replay stops at that target", row[0])
-	}
-	overrides := targetOverrides(data, a.server.ConfigFile())
-	needed := slices.DeleteFunc(overrides.Names(), func(name string) bool { return !overrides[name].Set })
-	if len(needed) > 0 && disk.Exists(filepath.Join(data, "standby.signal")) {
-		c.note("%s is left from a restore: remove it from postgresql.conf; until then pgproxy overrides it, and backups of this standby contain the override", needed[0])
-	}
-	if row[1] == "" && len(a.cfg.RebuildCommand) > 0 && !a.restoreCommand.Active() {
-		c.note("%s: set it, or remove that key", noRestoreCommandText)
-	}
-	copies, err := a.files.mirroredSlots()
-	if err != nil {
-		return err
-	}
-	idle, err := idleSlots(ctx, conn, idleSlotThreshold, copies)
-	for _, text := range idle {
+	return ""
+}
+
+// VersionNeeded is the end of each text that TooOld returns.
+const VersionNeeded = "pgproxy needs PostgreSQL 13 or later"
+
+func (c *pass) noteLeftovers(ctx context.Context, conn query.Conn) error {
+	texts, err := c.deps.Leftovers(ctx, conn)
+	for _, text := range texts {
 		c.note("%s", text)
 	}
 	return err

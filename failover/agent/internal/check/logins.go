@@ -1,4 +1,4 @@
-package agent
+package check
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
@@ -41,19 +42,19 @@ type loginAttempt struct {
 
 // tryPeer makes the logins with which the local server would follow b, until one fails. It makes one at a time, because
 // the role may have a connection limit.
-func (c *readinessCheck) tryPeer(ctx context.Context, b *cluster.Backend) peerLogins {
+func (c *pass) tryPeer(ctx context.Context, b *cluster.Backend) peerLogins {
 	p := peerLogins{backend: b}
 	for _, l := range readiness.ReplicationLogins(c.replication.User) {
 		attempt := loginAttempt{Login: l}
-		conn, err := c.a.connectWith(ctx, b, l.Replication, attempt.watchDial)
+		conn, err := c.deps.Peers.Connect(ctx, b, l.Replication, attempt.watchDial)
 		attempt.err = err
 		if p.attempts = append(p.attempts, attempt); err != nil {
 			break
 		}
 		if !l.Replication {
-			p.limits, _ = queryLimits(ctx, conn) // A result stays zero if its query fails.
-			if c.a.addressOf(b) != b.Address {
-				p.found, _ = Identify(ctx, conn.PgConn)
+			p.limits, _ = local.QueryLimits(ctx, conn) // A result stays zero if its query fails.
+			if c.deps.Peers.Address(b) != b.Address {
+				p.found, _ = c.deps.Peers.Identify(ctx, conn.PgConn)
 			}
 		}
 		query.Close(conn)
@@ -79,7 +80,7 @@ func (l *loginAttempt) watchDial(cfg *pgconn.Config) {
 }
 
 // judgePeer turns the first failed login to another server into a defect.
-func (c *readinessCheck) judgePeer(p peerLogins) {
+func (c *pass) judgePeer(p peerLogins) {
 	b, part := p.backend, partOfPeer(p.backend.Name)
 	d := cluster.Defect{Blocks: cluster.CanFollow, Peer: b.Name}
 	for _, attempt := range p.attempts {
@@ -91,14 +92,14 @@ func (c *readinessCheck) judgePeer(p peerLogins) {
 		switch {
 		case badOptions, refused && c.roleAtFault[attempt.User], !attempt.reached && c.expectedUnreachable(b):
 			continue
-		case refused && isFullOrStarting(pg), attempt.reached && !refused && c.a.deps.State != nil && isUnreachable(attempt.err):
+		case refused && isFullOrStarting(pg), attempt.reached && !refused && c.deps.State != nil && isUnreachable(attempt.err):
 			c.result.undecided[part] = true
 			continue
 		case refused:
 			d.Text = fmt.Sprintf("%s rejects the role %s from %s (%s): %s", b.Name, attempt.User, c.server.Name, attempt.Purpose(), pg.Message)
 			d.Advice = refusalAdvice(pg, c.replication, b.Name, readiness.ReplicationLine(attempt.User, attempt.from))
 		default:
-			d.Text = fmt.Sprintf("%s cannot connect to %s (%s): %s", c.server.Name, b.Name, c.a.addressOf(b), oneLine(errors.Unwrap(attempt.err)))
+			d.Text = fmt.Sprintf("%s cannot connect to %s (%s): %s", c.server.Name, b.Name, c.deps.Peers.Address(b), oneLine(errors.Unwrap(attempt.err)))
 			d.Advice = attempt.connectAdvice(c.server.Name, b.Name)
 		}
 		delete(c.result.undecided, part)
@@ -109,7 +110,7 @@ func (c *readinessCheck) judgePeer(p peerLogins) {
 		return
 	}
 	if probed := c.probed()[b.Name]; probed.Ready {
-		if err := c.a.compareServers(b, p.found, probed); err != nil {
+		if err := c.deps.Peers.Compare(b, p.found, probed); err != nil {
 			d.Text, d.Advice = err.Error(), "correct the replication_address of "+b.Name+" in pgproxy.yaml"
 			c.add(part, d)
 		}
@@ -132,17 +133,17 @@ func (l loginAttempt) connectAdvice(from, to string) string {
 // expectedUnreachable reports whether b need not accept a connection. Only one host of a DRBD disk runs a server, and
 // the health checks of a running member report a server that they do not reach. They keep their connection, so they
 // miss a firewall that blocks only new ones.
-func (c *readinessCheck) expectedUnreachable(b *cluster.Backend) bool {
-	if c.a.deps.Observations == nil {
+func (c *pass) expectedUnreachable(b *cluster.Backend) bool {
+	if c.deps.Observations == nil {
 		return b.Storage != ""
 	}
-	return !c.a.deps.Observations()[b.Name].Ready
+	return !c.deps.Observations()[b.Name].Ready
 }
 
 // isFullOrStarting reports whether a refused login may succeed a little later. The connection limit of one of pgproxy's
 // own roles does not count. It has the SQLSTATE of a full server, and is recognized by the routine.
 func isFullOrStarting(pg *pgconn.PgError) bool {
-	return isTransient(pg.Code) && pg.Routine != "InitializeSessionUserId" || pg.Code == pgerrcode.OutOfMemory
+	return query.IsTransient(pg.Code) && pg.Routine != "InitializeSessionUserId" || pg.Code == pgerrcode.OutOfMemory
 }
 
 // refusalAdvice returns the advice for a login that the server on host has refused. lines would admit it.
@@ -163,7 +164,7 @@ func admitAdvice(host string, lines ...string) string {
 }
 
 // judgeMonitor judges the monitor role's login to the local server. The members use no server that refuses it.
-func (c *readinessCheck) judgeMonitor(err error) {
+func (c *pass) judgeMonitor(err error) {
 	switch pg, refused := query.PgError(err); {
 	case err == nil, refused && c.roleAtFault[c.monitor.User]:
 	case !refused || isFullOrStarting(pg): // The health checks report the other errors.
@@ -181,7 +182,7 @@ func (c *readinessCheck) judgeMonitor(err error) {
 }
 
 // memberAddresses returns the IP addresses of the hosts that have a member and a server.
-func (c *readinessCheck) memberAddresses() (all []netip.Addr) {
+func (c *pass) memberAddresses() (all []netip.Addr) {
 	for _, b := range c.backends {
 		if ip, known := ipOf(b.Address); known && b.Agent != "" && !slices.Contains(all, ip) {
 			all = append(all, ip)
@@ -191,7 +192,7 @@ func (c *readinessCheck) memberAddresses() (all []netip.Addr) {
 }
 
 // judgeOwnLogin judges the failure of the agent's login. Its kept connection hides that until the server or pgproxy restarts.
-func (c *readinessCheck) judgeOwnLogin(err error) {
+func (c *pass) judgeOwnLogin(err error) {
 	pg, refused := query.PgError(err)
 	d := cluster.Defect{Blocks: cluster.AllAbilities, Text: "the agent cannot log in to its server: " + oneLine(err), Advice: "see the server log of " + c.server.Name}
 	switch {
@@ -215,8 +216,8 @@ func (c *readinessCheck) judgeOwnLogin(err error) {
 }
 
 // ownAttempt describes the agent's login. It returns false if the login's address is unknown.
-func (c *readinessCheck) ownAttempt() (readiness.Attempt, bool) {
-	cfg, err := c.a.server.ConnConfig()
+func (c *pass) ownAttempt() (readiness.Attempt, bool) {
+	cfg, err := c.deps.Server.ConnConfig()
 	if err != nil {
 		return readiness.Attempt{}, false
 	}

@@ -1,4 +1,4 @@
-package agent
+package check
 
 import (
 	"context"
@@ -21,17 +21,17 @@ import (
 type checkPart string
 
 const (
-	partHost    checkPart = "1 host" // Config.Lacks
+	partHost    checkPart = "1 host" // Deps.Host
 	partLogin   checkPart = "2 login"
 	partServer  checkPart = "3 server"
 	partMonitor checkPart = "4 monitor"
-	partMember  checkPart = "6 member" // Agent.AlsoCheck
+	partMember  checkPart = "6 member" // Deps.Member
 )
 
 func partOfPeer(name string) checkPart { return checkPart("5 " + name) }
 
-// checkResult is the result of one check.
-type checkResult struct {
+// result is the result of one check.
+type result struct {
 	found map[checkPart][]cluster.Defect
 	// undecided has the parts that a busy, full or stopping server has kept from a verdict.
 	undecided map[checkPart]bool
@@ -39,7 +39,7 @@ type checkResult struct {
 }
 
 // defects returns the defects of all parts, except for those named.
-func (r *checkResult) defects(except ...checkPart) (all []cluster.Defect) {
+func (r *result) defects(except ...checkPart) (all []cluster.Defect) {
 	for _, part := range slices.Sorted(maps.Keys(r.found)) {
 		if !slices.Contains(except, part) {
 			all = append(all, r.found[part]...)
@@ -48,12 +48,13 @@ func (r *checkResult) defects(except ...checkPart) (all []cluster.Defect) {
 	return all
 }
 
-// readinessCheck is one comparison of the server with the lists of package readiness. It changes nothing.
-type readinessCheck struct {
-	a        *Agent
+// pass is one comparison of the server with the lists of package readiness. It changes nothing.
+type pass struct {
+	k        *Keeper
+	deps     *Deps
 	backends []cluster.Backend
 	probed   func() map[string]cluster.Observation
-	result   checkResult
+	result   result
 
 	// checkServer fills in the remaining fields.
 	server               readiness.Server
@@ -62,75 +63,62 @@ type readinessCheck struct {
 	roleAtFault          map[string]bool // the roles whose catalog entry explains a refused login
 }
 
-func (a *Agent) newCheck(backends []cluster.Backend, probed func() map[string]cluster.Observation) *readinessCheck {
+func (k *Keeper) newPass(backends []cluster.Backend, probed func() map[string]cluster.Observation) *pass {
 	// Skip the other DRBD host. It stands for the same server, so there is no streaming replication between the two.
-	if a.cfg.Storage != nil {
-		backends = slices.DeleteFunc(slices.Clone(backends), func(b cluster.Backend) bool { return b.Storage != "" && b.Name != a.deps.Backend })
+	if k.deps.OnDRBD {
+		backends = slices.DeleteFunc(slices.Clone(backends), func(b cluster.Backend) bool { return b.Storage != "" && b.Name != k.deps.Backend })
 	}
-	c := &readinessCheck{
-		a: a, backends: backends, probed: probed, roleAtFault: map[string]bool{},
-		result: checkResult{found: map[checkPart][]cluster.Defect{}, undecided: map[checkPart]bool{}},
-		server: readiness.Server{Name: a.deps.Backend, Others: max(len(backends)-1, 0), OnDRBD: a.cfg.Storage != nil},
-		replication: readiness.Role{
-			User: a.cfg.Replication.User, Database: "postgres", Replication: true, Key: "agent.replication.user", PasswordFile: a.cfg.Replication.PasswordFile,
-		},
+	c := &pass{
+		k: k, deps: &k.deps, backends: backends, probed: probed, roleAtFault: map[string]bool{},
+		result: result{found: map[checkPart][]cluster.Defect{}, undecided: map[checkPart]bool{}},
+		server: readiness.Server{Name: k.deps.Backend, Others: max(len(backends)-1, 0), OnDRBD: k.deps.OnDRBD},
 	}
-	if a.deps.Monitor != nil {
-		m := a.deps.Monitor()
-		c.monitor = readiness.Role{User: m.User, Database: m.Database, Key: "monitor.user", PasswordFile: m.PasswordFile}
-	}
-	if a.deps.Shared != nil {
-		c.server.Shared = a.deps.Shared().Settings()
+	c.replication, c.monitor = k.deps.Roles()
+	if k.deps.Shared != nil {
+		c.server.Shared = k.deps.Shared().Settings()
 	}
 	for i := range backends {
-		if b := &backends[i]; b.Name == a.deps.Backend {
-			c.server.Hosts = hostsOf(b.Address, a.addressOf(b))
+		if b := &backends[i]; b.Name == k.deps.Backend {
+			c.server.Hosts = hostsOf(b.Address, k.deps.Peers.Address(b))
 		}
 	}
 	return c
 }
 
-func (c *readinessCheck) add(part checkPart, found ...cluster.Defect) {
+func (c *pass) add(part checkPart, found ...cluster.Defect) {
 	if len(found) > 0 {
 		c.result.found[part] = append(c.result.found[part], found...)
 	}
 }
 
-// checkReadiness checks the server of a running agent. Of the passive host of a DRBD disk, it checks only the programs.
-func (a *Agent) checkReadiness(ctx context.Context) *checkResult {
-	ctx, cancel := context.WithTimeout(ctx, readinessTimeout)
+// check checks the server of a running agent. Of the passive host of a DRBD disk, it checks only the programs.
+func (k *Keeper) check(ctx context.Context) *result {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	state := a.deps.State()
-	c := a.newCheck(state.Backends, a.deps.Observations)
-	cfg := a.cfg
-	cfg.SetPaths(a.server.Paths()) // A major upgrade may have changed them.
-	passive := state.Passive(a.deps.Backend)
-	if passive {
-		cfg.ConfigFile = "" // It may be on the disk.
-	}
-	if c.add(partHost, cfg.defects()...); passive {
+	state := k.deps.State()
+	c := k.newPass(state.Backends, k.deps.Observations)
+	passive := state.Passive(k.deps.Backend)
+	if c.add(partHost, k.deps.Host(passive)...); passive {
 		return &c.result
 	}
 	return c.run(ctx)
 }
 
 // run checks the local server and the logins concurrently, so that it takes no longer than the slowest server.
-func (c *readinessCheck) run(ctx context.Context) *checkResult {
+func (c *pass) run(ctx context.Context) *result {
 	var logins sync.WaitGroup
 	peers := make([]peerLogins, len(c.backends))
 	for i := range c.backends {
-		if b := &c.backends[i]; b.Name != c.a.deps.Backend && b.Status != cluster.StatusDetached && !c.knownSilent(b) {
+		if b := &c.backends[i]; b.Name != c.deps.Backend && b.Status != cluster.StatusDetached && !c.knownSilent(b) {
 			logins.Go(func() { peers[i] = c.tryPeer(ctx, b) })
 		}
 	}
 	var monitorErr error
-	if c.a.deps.Login != nil {
-		logins.Go(func() { monitorErr = c.a.deps.Login(ctx) })
+	if c.deps.Login != nil {
+		logins.Go(func() { monitorErr = c.deps.Login(ctx) })
 	}
 	var ofMember []cluster.Defect
-	if check := c.a.readiness.checkMember; check != nil {
-		logins.Go(func() { ofMember = check(ctx) })
-	}
+	logins.Go(func() { ofMember = c.deps.Member(ctx) })
 	limits := c.checkLocal(ctx)
 	logins.Wait()
 	c.add(partMember, ofMember...)
@@ -147,26 +135,26 @@ func (c *readinessCheck) run(ctx context.Context) *checkResult {
 }
 
 // knownSilent reports whether the health checks get no response from b, so that a login would only wait for its timeout.
-func (c *readinessCheck) knownSilent(b *cluster.Backend) bool {
-	if c.a.deps.Observations == nil {
+func (c *pass) knownSilent(b *cluster.Backend) bool {
+	if c.deps.Observations == nil {
 		return false
 	}
-	o := c.a.deps.Observations()[b.Name]
+	o := c.deps.Observations()[b.Name]
 	return !o.At.IsZero() && !o.Alive
 }
 
 // checkLocal logs in to the local server and checks it. If the server admits no new session, the kept connection of a
 // running agent serves instead.
-func (c *readinessCheck) checkLocal(ctx context.Context) (limits datadir.Limits) {
-	var conn query.Conn = c.a.server.Conn
-	loginCtx, cancel := context.WithTimeout(ctx, connectTimeout)
+func (c *pass) checkLocal(ctx context.Context) (limits datadir.Limits) {
+	var conn query.Conn = c.deps.Server.Conn
+	loginCtx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
-	session, err := c.a.server.Connect(loginCtx)
-	switch running := c.a.deps.State != nil; {
+	session, err := c.deps.Server.Connect(loginCtx)
+	switch running := c.deps.State != nil; {
 	case err == nil:
 		defer query.Close(session)
 		conn = session
-		if text := tooOld(session.PgConn); text != "" { // The queries would fail.
+		if text := TooOld(session.PgConn); text != "" { // The queries would fail.
 			c.add(partServer, cluster.Defect{Blocks: cluster.AllAbilities, Text: text})
 			return limits
 		}
@@ -201,7 +189,7 @@ func mayPass(err error) bool {
 
 // lowLimits finds the settings in datadir.StandbyLimits, such as max_connections, that are lower on the local server
 // than on another one. The agent raises them when it starts a standby, unless agent.start_command does that.
-func (c *readinessCheck) lowLimits(own datadir.Limits, peers []peerLogins) (all []cluster.Defect) {
+func (c *pass) lowLimits(own datadir.Limits, peers []peerLogins) (all []cluster.Defect) {
 	for i, l := range datadir.StandbyLimits {
 		most, on := own[i], ""
 		for _, p := range peers {
@@ -213,7 +201,7 @@ func (c *readinessCheck) lowLimits(own datadir.Limits, peers []peerLogins) (all 
 			continue
 		}
 		d := cluster.Defect{Text: fmt.Sprintf("%s is %d, but %d on %s: a standby must not have a lower value than its primary", l.Name, own[i], most, on)}
-		if c.a.cfg.StartCommand != "" && c.values.Configured[l.Name] == c.values.Running[l.Name] {
+		if c.deps.StartCommand && c.values.Configured[l.Name] == c.values.Running[l.Name] {
 			d.Blocks, d.Peer, d.Advice = cluster.CanFollow, on, c.server.Set(l.Name, fmt.Sprint(most))
 			d.Text = "on " + c.server.Name + ", " + d.Text
 		}
@@ -222,28 +210,36 @@ func (c *readinessCheck) lowLimits(own datadir.Limits, peers []peerLogins) (all 
 	return all
 }
 
-// Defects checks the server now, and returns what it lacks. Unlike those in the agent's report, the defects are not
-// confirmed by a second check. The error says why the server could not be queried; the result is then incomplete.
-func (a *Agent) Defects(ctx context.Context) ([]cluster.Defect, error) {
-	if !a.deps.Managed || a.deps.State().Backend(a.deps.Backend) == nil {
-		return nil, nil
-	}
-	result := a.checkReadiness(ctx)
-	return result.defects(), result.err
-}
-
 // describeDefect returns the text of a defect for a list that may also be about other servers.
-func (a *Agent) describeDefect(d cluster.Defect) string {
+func (k *Keeper) describeDefect(d cluster.Defect) string {
 	if d.Peer != "" { // The text names both servers.
 		return d.String()
 	}
-	return a.deps.Backend + ": " + d.String()
+	return k.deps.Backend + ": " + d.String()
 }
 
 // describeDefects returns the texts of a check for pgproxy check, which gets those of Config.Lacks with the file.
-func (a *Agent) describeDefects(result *checkResult) (texts []string) {
-	for _, d := range result.defects(partHost) {
-		texts = append(texts, a.describeDefect(d))
+func (k *Keeper) describeDefects(r *result) (texts []string) {
+	for _, d := range r.defects(partHost) {
+		texts = append(texts, k.describeDefect(d))
 	}
 	return texts
+}
+
+// Defects checks the server now. Unlike those of Report, the defects are not confirmed by a second check. The error says
+// why the server could not be queried.
+func (k *Keeper) Defects(ctx context.Context) ([]cluster.Defect, error) {
+	r := k.check(ctx)
+	return r.defects(), r.err
+}
+
+// Lacks checks the server now, and describes the defects except those of Deps.Host.
+func (k *Keeper) Lacks(ctx context.Context) []string { return k.describeDefects(k.check(ctx)) }
+
+// Missing is like Lacks without a cluster state. probed returns the observations of the backends' addresses.
+func (k *Keeper) Missing(ctx context.Context, backends []cluster.Backend, probed func() map[string]cluster.Observation) ([]string, error) {
+	c := k.newPass(backends, probed)
+	c.add(partHost, k.deps.Host(false)...)
+	r := c.run(ctx)
+	return k.describeDefects(r), r.err
 }
