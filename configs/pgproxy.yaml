@@ -568,6 +568,10 @@ unrouted: allow
   # How long a fast shutdown may make no progress. It then counts as failed, or the agent forces
   # the server to stop if the situation allows that. Range: 1s to 1h.
   #stop_timeout: 30s
+  # Whether the check of each minute tries a start of PostgreSQL on a scratch directory
+  # (docs/failover-details.md). Turn it off if a preloaded library or `ssl_passphrase_command`
+  # must not run a second time.
+  #trial_start: true
   # The DRBD disk that contains `data_directory`: the DRBD resource, its mount point, its file
   # system type, and mount options such as `noatime` (docs/drbd.md). pgproxy always adds
   # `nosuid,nodev`. Omit this key if the server has an ordinary disk.

@@ -45,6 +45,8 @@ type Problem struct {
 	Since  time.Time `json:"since"`            // zero if unknown
 	Text   string    `json:"text"`
 	Note   bool      `json:"note,omitempty"` // true if no operator action is needed yet
+	// Repeated is true if the problem is the error of an agent's step that has failed twice.
+	Repeated bool `json:"repeated,omitempty"`
 }
 
 // Status diagnoses the cluster. If the leader does not respond before ctx ends, the problems that follow from the
@@ -86,7 +88,7 @@ func (d *Deps) status(ctx context.Context, clock func() time.Time) Status {
 		Nodes: shownNodes(s.State, s.Observations, cut), History: history(s.State), Slots: slots, CutOff: cut, Sites: sites, FailoverCheck: outlook,
 	}
 	for _, f := range findings {
-		status.Problems = append(status.Problems, Problem{Kind: f.Kind, Node: f.Backend, Member: f.Member, Since: f.Since, Text: Brief(f.Text), Note: f.Note})
+		status.Problems = append(status.Problems, Problem{Kind: f.Kind, Node: f.Backend, Member: f.Member, Since: f.Since, Text: Brief(f.Text), Note: f.Note, Repeated: f.Repeated})
 	}
 	status.Watchdog = d.newWatchdog(s, membership, status.Problems)
 	if cut != nil {

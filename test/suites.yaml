@@ -362,6 +362,20 @@ suites:
         with: [memory]
         flags: -restores 36 -postgres "$(printf '%s\n' "$PWD"/bin/postgresql-1[346789]/bin | paste -sd,)"
 
+  - name: trials
+    about: the trial start on PostgreSQL 13 to 19
+    stage: release
+    takes: 1m30s
+    needs: deps-test postgresql-13 postgresql-14 postgresql-16 postgresql-17 postgresql-18 postgresql-19
+    folders: failover/agent/internal/check failover/agent/internal/local
+    steps:
+      - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-13/bin}
+      - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-14/bin}
+      - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-16/bin}
+      - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-17/bin}
+      - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin}
+      - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-19/bin}
+
   - name: short-setups
     about: short runs of clients, of two clusters, of epoll and of real DRBD
     stage: release
@@ -682,9 +696,13 @@ suites:
     stage: change
     takes: 2m
     needs: build deps-test extensions-deps
-    folders: lb proxy/internal/catalog scripts/postgres-extensions.sh
+    folders: lb proxy/internal/catalog scripts/postgres-extensions.sh failover/agent/internal/check
     steps:
       - {test: test/extensions, env: PGPROXY_POSTGRES=$PWD/bin/extensions/bin}
+      - test: failover/agent
+        run: ^TestTrialStart$
+        env: PGPROXY_POSTGRES=$PWD/bin/extensions/bin
+        flags: -preload timescaledb,pg_cron,pgaudit,pg_stat_statements
 
   - name: frameworks
     about: Django, SQLAlchemy, ActiveRecord, TypeORM and others, compared with direct connections

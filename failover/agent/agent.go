@@ -90,7 +90,8 @@ type Agent struct {
 	stallTimeout time.Duration // replaces plan.ReplayStallTimeout and commandStallTimeout; only tests set it
 
 	restoreCommand *autoconf.Override // empties or filters restore_command
-	// restoreCommandMu keeps the housekeeping from putting restore_command back just as a step has found it empty.
+	endCommand     *autoconf.Override // wraps recovery_end_command
+	// restoreCommandMu keeps the housekeeping from putting one of these commands back just as a step relies on its override.
 	restoreCommandMu sync.Mutex
 
 	// password is the password of agent.replication.user, or "" if the role needs none. The pointer is never
@@ -211,6 +212,7 @@ func assemble(cfg Config, deps Deps, dir string) *Agent {
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
 	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path(pgupgrade.ArchivingRecord), archive.Off.Names()...)
 	a.restoreCommand = a.server.AutoConf.NewOverride(a.files.path("restore_command.json"), noRestoreCommand.Names()...)
+	a.endCommand = a.server.AutoConf.NewOverride(a.files.path(endCommand+".json"), endCommand)
 	a.inspectedDir.Store(new(string))
 	a.password.Store(&deps.Password)
 	a.originalName.Store(new(string))
@@ -410,7 +412,7 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 	}
 	if a.deps.Managed {
 		a.problems.testLogin(ctx, state)
-		err = errors.Join(err, a.removeOverrides(ctx, s.State == cluster.ServerPrimary))
+		err = errors.Join(err, a.removeOverrides(ctx, s.State == cluster.ServerPrimary), a.unguardEndCommand(ctx))
 	}
 	if s.State == cluster.ServerPrimary || s.Streaming && s.Timeline == state.Timeline || !a.restoreCommand.Active() {
 		err = errors.Join(err, a.reenableRestore(ctx, &s))

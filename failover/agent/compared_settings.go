@@ -37,7 +37,7 @@ var (
 // comparedSettingsQuery returns the name, the value and the type of each setting that does not have its default, and
 // whether the value is from pg_settings. That view hides the server's value of a setting that the agent's session
 // overrides, and lacks custom settings. Those values come from the files.
-const comparedSettingsQuery = `SELECT name, current_setting(name), vartype, true FROM pg_settings
+const comparedSettingsQuery = query.Quietly + `SELECT name, current_setting(name), vartype, true FROM pg_settings
 	WHERE source IN ('configuration file', 'command line') AND setting IS DISTINCT FROM boot_val
 UNION ALL SELECT coalesce(s.name, lower(f.name)), f.setting, coalesce(vartype, 'string'), false
 	FROM pg_file_settings f LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name)
@@ -168,7 +168,7 @@ func (a *Agent) hbaRules(ctx context.Context, conn query.Conn) (rules []string, 
 
 // emptiesSettings reports whether the agent has emptied restore_command or the archive settings for a while.
 func (a *Agent) emptiesSettings() bool {
-	return a.server.AutoConf.Overridden("restore_command") || a.server.AutoConf.Overridden("archive_command")
+	return a.server.AutoConf.Overridden("restore_command") || a.server.AutoConf.Overridden("archive_command") || a.endCommand.Active()
 }
 
 // Describe returns the current configuration of the running server, for a comparison with other servers.

@@ -44,7 +44,8 @@ type Config struct {
 	// fails, or escalates to an immediate shutdown if the step allows that. Without a StopCommand, such a step
 	// escalates after two seconds instead.
 	StopTimeout time.Duration `yaml:"stop_timeout"`
-	Storage     *drbd.Config  `yaml:"storage"` // DRBD disk that holds the data directory; nil for a local disk
+	TrialStart  bool          `yaml:"trial_start"` // the check starts a postmaster on a scratch directory
+	Storage     *drbd.Config  `yaml:"storage"`     // DRBD disk that holds the data directory; nil for a local disk
 }
 
 // ReplicationConfig is the `agent.replication` section. It describes the role that standbys connect as.
@@ -61,6 +62,7 @@ func Default() Config {
 		Replication: ReplicationConfig{User: "repl"},
 		Timeout:     time.Second,
 		StopTimeout: 30 * time.Second,
+		TrialStart:  true,
 	}
 }
 
@@ -148,6 +150,7 @@ func (b Bounds) timers() timing.Timers {
 // MonitorRole holds the keys of the section monitor that the agent's advice names.
 type MonitorRole struct {
 	User, Database, PasswordFile string
+	Certificate                  bool // backend_tls has a client certificate
 }
 
 // Deps holds the agent's dependencies on the rest of pgproxy.

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -55,6 +56,23 @@ func (a *Agent) connectWith(ctx context.Context, b *cluster.Backend, replication
 		}
 	}
 	return query.Session{PgConn: conn}, nil
+}
+
+// logInWithLibpq makes the WAL receiver's login to b with psql. libpq reads files and variables that pgproxy's driver
+// ignores, such as ~/.postgresql/root.crt.
+func (a *Agent) logInWithLibpq(ctx context.Context, b *cluster.Backend) error {
+	host, err := a.server.NextStartup()
+	if err != nil { // The check of the start reports that.
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout-time.Second) // before libpq's own timeout, which has only a text
+	defer cancel()
+	cmd := a.server.Command(ctx, "psql", "-X", "-w", "-d", a.conninfo(b)+" replication=true")
+	cmd.Env = slices.Concat(host.Environment, []string{"LC_ALL=C"})
+	if a.files.dir == "" { // Without a running agent, there is no password file.
+		cmd.Env = append(cmd.Env, "PGPASSWORD="+*a.password.Load())
+	}
+	return local.RunChild(ctx, cmd, func(string) {})
 }
 
 // keepalives makes libpq notice a lost host after half a minute instead of two hours. PostgreSQL applies neither

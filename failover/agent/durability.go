@@ -149,7 +149,7 @@ func (a *Agent) readCommitLevel(ctx context.Context) (commitLevel, error) {
 	}
 	conn := query.Session{PgConn: pg}
 	defer query.Close(conn)
-	row, err := query.Row(ctx, conn, `SELECT CASE WHEN source IN ('default', 'configuration file', 'command line') THEN setting
+	row, err := query.Row(ctx, conn, query.Quietly+`SELECT CASE WHEN source IN ('default', 'configuration file', 'command line') THEN setting
 		ELSE coalesce((SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = s.name ORDER BY seqno DESC LIMIT 1), 'on') END, source
 		FROM pg_settings s WHERE name = 'synchronous_commit'`)
 	if err != nil {

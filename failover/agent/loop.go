@@ -609,7 +609,7 @@ func (l *loop) report() {
 		r.Detached = false
 	}
 	if l.task != nil {
-		r.progress = &l.task.progress
+		r.progress, r.Failing = &l.task.progress, cmp.Or(l.view.Failing(l.task.step), r.Failing)
 		// Admit no consumer before the promotion has dropped the copies that it must not use.
 		if l.task.step.Action == ActionPromote {
 			if slots := l.task.state.Operation.Slots; slots != nil && len(slots.Lose) > 0 {

@@ -17,7 +17,7 @@ type overrides struct {
 
 // commandLineQuery returns the settings that come from the command line, with their values in the
 // configuration files. It omits the file locations, and it omits the port unless the files set one.
-const commandLineQuery = `SELECT name, setting, unit, files FROM (SELECT name, setting, unit,
+const commandLineQuery = query.Quietly + `SELECT name, setting, unit, files FROM (SELECT name, setting, unit,
 	(SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = lower(s.name) ORDER BY seqno DESC LIMIT 1) AS files
 	FROM pg_settings s WHERE source = 'command line') s
 	WHERE name NOT IN ('config_file', 'data_directory', 'hba_file', 'ident_file') AND (name <> 'port' OR files IS NOT NULL) ORDER BY 1`

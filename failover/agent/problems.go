@@ -15,14 +15,15 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
 // problemQuery reads the conditions that prevent clients from writing on a primary, or soon will. The last
 // two columns concern WAL archiving.
-const problemQuery = `SELECT
-	(SELECT setting::boolean FROM pg_file_settings WHERE name = 'default_transaction_read_only' AND applied),
+const problemQuery = query.Quietly + `SELECT
+	(SELECT setting::boolean FROM pg_file_settings WHERE name = 'default_transaction_read_only' AND applied) AND NOT ` + local.WritableRole + `,
 	current_setting('synchronous_standby_names'),
 	(SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - interval '10 s'),
 	(SELECT string_agg(application_name, chr(10)) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')),
@@ -33,7 +34,7 @@ const problemQuery = `SELECT
 // the command line overrides. pending_restart alone stays set after a change has been undone. The query also returns
 // whether synchronous_commit is remote_apply for the server, a database or a role. It cannot use current_setting for
 // that, because the agent's connection overrides the value.
-const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND name IN (` + pendingQuery + `)),
+const settingsQuery = query.Quietly + `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND name IN (` + pendingQuery + `)),
 	EXISTS (SELECT FROM pg_file_settings WHERE name = 'synchronous_commit' AND applied AND lower(setting) = 'remote_apply')
 	OR EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) s WHERE lower(s) = 'synchronous_commit=remote_apply')`
 

@@ -56,6 +56,9 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	if err := a.disableRestore(ctx); err != nil {
 		a.log.Warn("could not disable restore_command; it may delay the standby", "err", err)
 	}
+	if err := a.guardEndCommand(ctx); err != nil {
+		a.log.Warn("could not guard recovery_end_command; its failure would prevent the promotion", "err", err)
+	}
 	slots := t.state.Operation.Slots
 	if slots != nil {
 		// A failover never waits for a logical slot.

@@ -10,6 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/readiness"
 )
 
@@ -17,8 +18,9 @@ import (
 func (a *Agent) newCheck() *check.Keeper {
 	d := a.deps
 	return check.New(check.Deps{
-		Backend: d.Backend, StateDir: a.files.dir, OnDRBD: a.cfg.Storage != nil, StartCommand: a.cfg.StartCommand != "", Server: a.server, Log: a.log,
-		Peers: check.Peers{Address: a.addressOf, Connect: a.connectWith, Identify: Identify, Compare: a.compareServers},
+		Backend: d.Backend, StateDir: a.files.dir, OnDRBD: a.cfg.Storage != nil, StartCommand: a.cfg.StartCommand != "", TrialStart: a.cfg.TrialStart,
+		Server: a.server, Log: a.log,
+		Peers: check.Peers{Address: a.addressOf, Connect: a.connectWith, Libpq: a.logInWithLibpq, Identify: Identify, Compare: a.compareServers},
 		State: d.State, Observations: d.Observations, Shared: d.Shared, Login: d.Login, Roles: a.roles,
 		Local:       func() *cluster.Local { return &a.local.Load().Local },
 		Postmaster:  func() int { return int(a.postmasterPID.Load()) },
@@ -49,9 +51,12 @@ func (a *Agent) Defects(ctx context.Context) ([]cluster.Defect, error) {
 func (a *Agent) roles() (replication, monitor readiness.Role) {
 	r := a.cfg.Replication
 	replication = readiness.Role{User: r.User, Database: "postgres", Replication: true, Key: "agent.replication.user", PasswordFile: r.PasswordFile}
+	if cfg, err := libpq.ParseConfig("host=any user=any " + r.Options); err == nil && cfg.TLSConfig != nil {
+		replication.Certificate = len(cfg.TLSConfig.Certificates) > 0
+	}
 	if a.deps.Monitor != nil {
 		m := a.deps.Monitor()
-		monitor = readiness.Role{User: m.User, Database: m.Database, Key: "monitor.user", PasswordFile: m.PasswordFile}
+		monitor = readiness.Role{User: m.User, Database: m.Database, Key: "monitor.user", PasswordFile: m.PasswordFile, Certificate: m.Certificate}
 	}
 	return replication, monitor
 }

@@ -18,7 +18,7 @@ import (
 
 // TestHiddenDamage damages a running server in ways that its open sessions do not notice.
 func TestHiddenDamage(t *testing.T) {
-	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"wal_log_hints": "on"}}, "h1")
+	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"wal_log_hints": "on", "include_if_exists": "absent.conf"}}, "h1")
 	h1 := w.hosts["h1"]
 	h1.wait("the primary", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary && h1.agent.HBAFile() != "" })
 	inData := func(name string) string { return filepath.Join(h1.cfg.DataDirectory, name) }
@@ -67,9 +67,19 @@ func TestHiddenDamage(t *testing.T) {
 		blocks cluster.Ability
 	}{
 		{set("listen_addresses = ''"), `listen_addresses would be "" after a restart`, cluster.CanStart},
-		{set("wal_level = minimal"), "allows neither WAL senders", cluster.CanStart},
+		{set("wal_level = minimal"), "max_wal_senders", cluster.CanStart},
 		{set("work_mem = 'much'"), "work_mem", cluster.AllAbilities},
-		{set("shared_preload_libraries = 'absent'"), "names absent", cluster.CanStart},
+		{set("shared_preload_libraries = 'absent'"), "correct shared_preload_libraries", cluster.CanStart},
+		{set(`session_preload_libraries = '"auto_explain,plpgsql"'`), "names auto_explain,plpgsql", cluster.CanStart},
+		{set(`unix_socket_directories = '"` + filepath.Dir(h1.cfg.DataDirectory) + `,/tmp"'`), "unix_socket_directories would lack", cluster.CanStart},
+		{func() func() {
+			return edit("pg_hba.conf", func(old string) string { return "host all app all reject\n" + old })
+		}, "pgproxy cannot judge its rules", 0},
+		{func() func() {
+			must(os.MkdirAll(inData("log"), 0o700))
+			must(os.WriteFile(inData("log/old.tar.gz"), nil, 0))
+			return func() { must(os.RemoveAll(inData("log"))) }
+		}, "cannot read " + inData("log/old.tar.gz"), cluster.CanLead},
 		{set("unix_socket_directories = '/proc/absent'"), "cannot write into /proc/absent", cluster.CanStart},
 		{func() func() {
 			return edit("pg_hba.conf", func(old string) string { return "host replication all all reject\n" + old })

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -187,14 +186,14 @@ func (a *Agent) walRemovedOn(ctx context.Context, source *cluster.Backend, end c
 	for {
 		msg, err := conn.ReceiveMessage(ctx)
 		if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-			return isWALRemovedError(pg.Code, pg.Message), nil
+			return isWALRemovedError(pg.Code, pg.Routine), nil
 		}
 		if err != nil {
 			return false, fmt.Errorf("request WAL from %s: %w", source.Name, err)
 		}
 		switch m := msg.(type) {
 		case *pgproto3.ErrorResponse:
-			return isWALRemovedError(m.Code, m.Message), nil
+			return isWALRemovedError(m.Code, m.Routine), nil
 		case *pgproto3.CopyData:
 			if len(m.Data) > 0 && m.Data[0] == 'w' {
 				// The source has sent WAL data, so it still has the segment.
@@ -207,7 +206,7 @@ func (a *Agent) walRemovedOn(ctx context.Context, source *cluster.Backend, end c
 }
 
 // isWALRemovedError reports whether the error of a WAL sender means that the requested segment no longer
-// exists. UndefinedFile is the SQLSTATE for ENOENT.
-func isWALRemovedError(code, message string) bool {
-	return code == pgerrcode.UndefinedFile || strings.Contains(message, "has already been removed")
+// exists. UndefinedFile is the SQLSTATE for ENOENT. CheckXLogRemoved has no SQLSTATE of its own.
+func isWALRemovedError(code, routine string) bool {
+	return code == pgerrcode.UndefinedFile || routine == "CheckXLogRemoved"
 }

@@ -60,7 +60,7 @@ func TestReplicationAddress(t *testing.T) {
 
 	closed := pgtest.FreePort(t).Address()
 	address.Store(closed)
-	if lacks := a.Lacks(t.Context()); !slices.ContainsFunc(lacks, func(text string) bool { return strings.Contains(text, closed) }) {
+	if lacks := a.newCheck().Lacks(t.Context()); !slices.ContainsFunc(lacks, func(text string) bool { return strings.Contains(text, closed) }) {
 		t.Errorf("the check of an unreachable address: %q", lacks)
 	}
 }

@@ -84,7 +84,7 @@ func (a *Agent) describeRestart(ctx context.Context, mustStart bool) (check clus
 	}
 	defer query.Close(conn)
 	if mustStart {
-		if err := a.readiness.CheckStart(ctx, conn); err != nil {
+		if err := a.readiness.CheckStart(ctx, conn, true); err != nil {
 			return check, err
 		}
 	}
@@ -133,7 +133,7 @@ func (a *Agent) restartLimits(ctx context.Context, conn query.Conn, options []st
 // pendingSettings returns the sorted names of the settings that a restart would change. They include the limits
 // that the agent has raised on the command line.
 func pendingSettings(ctx context.Context, conn query.Conn, limits []cluster.Limit) (names []string, err error) {
-	rows, err := query.Rows(ctx, conn, pendingQuery)
+	rows, err := query.Rows(ctx, conn, query.Quietly+pendingQuery)
 	if err != nil {
 		return nil, err
 	}
@@ -150,7 +150,7 @@ func pendingSettings(ctx context.Context, conn query.Conn, limits []cluster.Limi
 }
 
 // restartFilesQuery returns the name, the value in the files, and the type of each setting that needs a restart.
-const restartFilesQuery = `SELECT DISTINCT ON (s.name) s.name, f.setting, vartype FROM pg_file_settings f
+const restartFilesQuery = query.Quietly + `SELECT DISTINCT ON (s.name) s.name, f.setting, vartype FROM pg_file_settings f
 	JOIN pg_settings s ON lower(s.name) = lower(f.name) WHERE context = 'postmaster' ORDER BY s.name, seqno DESC`
 
 // restartFiles returns the value of cluster.RestartCheck.Files.

@@ -12,7 +12,7 @@ import (
 // checkUpdate returns an error if the server would not start with its new program. It opens no session, because the old
 // program may be unable to load session_preload_libraries.
 func (a *Agent) checkUpdate(ctx context.Context) error {
-	if err := a.readiness.CheckStart(ctx, a.server.Conn); err != nil {
+	if err := a.readiness.CheckStart(ctx, a.server.Conn, false); err != nil {
 		return err
 	}
 	return a.server.CheckRestart(ctx)

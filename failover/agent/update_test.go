@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -24,7 +23,7 @@ func TestCheckUpdate(t *testing.T) {
 		{"echo libnew.so is missing >&2; exit 127", "libnew.so is missing"},
 		{"echo 'postgres (PostgreSQL) 99.1'", "but the data needs version"},
 		{postgres + " -c shared_buffers=many", "shared_buffers"},
-		{postgres + " -c shared_preload_libraries=gone", "names gone"},
+		{postgres + " -c shared_preload_libraries=gone", `could not access file "gone"`},
 	} {
 		h1.replaceProgram(t, "postgres", c.program+"\n")
 		h1.agent.server.UsePaths(h1.cfg.Paths(), h1.cfg.LogFile)
@@ -48,21 +47,6 @@ func TestUpdateNeedsStartFiles(t *testing.T) {
 	w.exec("h1", "ALTER SYSTEM SET ssl_cert_file = 'moved.crt'")
 	w.exec("h1", "ALTER SYSTEM SET ssl = on")
 	refuses("moved.crt")
-	const renew = "openssl req -x509 -subj /CN=db -newkey ec -pkeyopt ec_paramgen_curve:P-256 -out moved.crt "
-	for _, c := range []struct{ command, want string }{
-		{renew + "-passout pass:secret -keyout server.key", ""},
-		{renew + "-nodes -keyout server.key", ""},
-		{"chmod 640 server.key", "has the mode 0640"},
-		{"chmod 600 server.key; " + renew + "-nodes -keyout other.key", "does not match"},
-		{"true >moved.crt", "any PEM data"},
-	} {
-		if err := local.RunShell(t.Context(), c.command, h1.cfg.DataDirectory, nil, time.Minute); err != nil {
-			t.Fatal(err)
-		}
-		if c.want != "" {
-			refuses(c.want)
-		}
-	}
 	h1.stop()
 	if err := os.WriteFile(h1.agent.server.StateFile(volumes.RecordFile), []byte(h1.agent.server.DataDir()+"\n"), 0o600); err != nil {
 		t.Fatal(err)

@@ -228,9 +228,9 @@ func (l *Local) AnyTrouble() string {
 	case l == nil:
 		return ""
 	case l.Disk != nil:
-		return cmp.Or(l.Trouble, l.Disk.Trouble)
+		return cmp.Or(l.Trouble, l.Failing, l.Disk.Trouble)
 	}
-	return l.Trouble
+	return cmp.Or(l.Trouble, l.Failing)
 }
 
 // Known returns the agent's problems, except those whose kind this version does not know.

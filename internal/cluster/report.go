@@ -425,6 +425,9 @@ type Local struct {
 	SlowReplayFor time.Duration `json:"slow_replay_for,omitempty"`
 	// reason why the last task failed or why the agent refuses to act; empty if there is none
 	Trouble string `json:"trouble,omitempty"`
+	// Failing is the error of a step that has failed twice and is still needed. Unlike Trouble, it stays during the next
+	// attempt, and is only for display.
+	Failing string `json:"failing,omitempty"`
 
 	// Guaranteed is the ID of pgproxy's choice of synchronous standbys (Guarantee.ID), once that choice is in
 	// effect on this primary and its standbys have all earlier commits. Followers lists the backends that

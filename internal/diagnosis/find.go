@@ -67,6 +67,8 @@ type Finding struct {
 	Note            bool      // true if no action is needed yet
 	Text            string    // description for operators, without the name of the backend or member
 	Public          string    // Text for unauthenticated readers
+	// Repeated is true if the finding is the error of an agent's step that has failed twice.
+	Repeated bool
 }
 
 // rules lists the rules in the order in which status shows their findings.

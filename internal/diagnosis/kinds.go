@@ -529,7 +529,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "unprepared", Severity: Note,
-		Meaning: "A server lacks something that makes a failover or a rejoin slower, such as `wal_log_hints`, or that only an operator's command would need.",
+		Meaning: "A server lacks something that makes a failover or a rejoin slower, such as `wal_log_hints`, or that only an operator's command would need. Or the check cannot judge something, such as rules before their reload.",
 		Remedy:  "Add what the message names.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "$backend is missing a prerequisite for failover"},
 	},

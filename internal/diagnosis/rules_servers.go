@@ -38,7 +38,8 @@ func servers(s *Snapshot) (all []Finding) {
 		return nil
 	}
 	for i := range s.State.Backends {
-		if b := &s.State.Backends[i]; !s.handled(b) {
+		b := &s.State.Backends[i]
+		if l := s.agent(b); !s.handled(b) || l != nil && l.Failing != "" {
 			if f, ok := s.serverProblem(b); ok {
 				all = append(all, f)
 			}
@@ -71,7 +72,7 @@ func (s *Snapshot) serverProblem(b *cluster.Backend) (f Finding, ok bool) {
 		f.Since = b.Since
 	}
 	if trouble := s.agent(b).AnyTrouble(); trouble != "" {
-		f.Kind = "agent"
+		f.Kind, f.Repeated = "agent", s.agent(b).Failing != ""
 		return found(f, trouble), true
 	}
 	o, seen := Observed(s.Observations, b)

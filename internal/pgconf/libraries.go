@@ -3,6 +3,7 @@ package pgconf
 import (
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -28,8 +29,10 @@ func FindLibrary(dir, name string) (file string, missing bool) {
 
 // CheckLibraries returns an error if the list in a setting names a library that FindLibrary reports as missing.
 func CheckLibraries(setting, list, dir string) error {
-	for name := range strings.SplitSeq(list, ",") {
-		name = strings.TrimPrefix(strings.Trim(name, ` "`), "$libdir/")
+	for _, name := range Elements(list) {
+		if name = strings.TrimPrefix(name, "$libdir/"); name == "" {
+			return fmt.Errorf("%s has an empty name", setting)
+		}
 		if _, missing := FindLibrary(dir, name); missing && filepath.IsAbs(name) {
 			return fmt.Errorf("%s names %s, which is missing", setting, name)
 		} else if missing {
@@ -37,4 +40,24 @@ func CheckLibraries(setting, list, dir string) error {
 		}
 	}
 	return nil
+}
+
+// listElement matches one element of a list, which may be quoted like an identifier.
+var listElement = regexp.MustCompile(`"((?:[^"]|"")*)"|[^,\s"](?:[^,]*[^,\s])?`)
+
+// Elements splits a list of libraries or directories as the server does. A quoted element may be empty or contain commas.
+func Elements(value string) []string { return splitList(value, func(s string) string { return s }) }
+
+// Identifiers is like Elements for a setting such as search_path, whose unquoted elements are folded to lower case.
+func Identifiers(value string) []string { return splitList(value, strings.ToLower) }
+
+func splitList(value string, unquoted func(string) string) (all []string) {
+	for _, m := range listElement.FindAllStringSubmatch(value, -1) {
+		if m[0][0] == '"' {
+			all = append(all, strings.ReplaceAll(m[1], `""`, `"`))
+		} else {
+			all = append(all, unquoted(m[0]))
+		}
+	}
+	return all
 }

@@ -149,7 +149,8 @@ func local(l *cluster.Local) *cluster.Local {
 	}
 	p := &cluster.Local{
 		Backend: l.Backend, Server: l.Server, Timeline: l.Timeline, Task: l.Task, Progress: l.Progress, Trouble: hideAgentError(l.Trouble),
-		Work: l.Work, Replayed: l.Replayed, ReplayTime: l.ReplayTime,
+		Failing: hideAgentError(l.Failing),
+		Work:    l.Work, Replayed: l.Replayed, ReplayTime: l.ReplayTime,
 	}
 	if d := l.Disk; d != nil {
 		p.Disk = &cluster.LocalDisk{State: d.State, Connected: d.Connected, Synced: d.Synced, Trouble: hideAgentError(d.Trouble)}

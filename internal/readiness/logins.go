@@ -3,6 +3,7 @@ package readiness
 import (
 	"fmt"
 	"net/netip"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -68,15 +69,34 @@ type Rule struct {
 	Address   string   `json:"address"`
 	Netmask   string   `json:"netmask"`
 	Method    string   `json:"auth_method"`
+	Options   []string `json:"options"`
 	File      string   `json:"file_name"` // exists from PostgreSQL 16 on
+}
+
+// Equal reports whether two rules have the same effect.
+func (r Rule) Equal(other Rule) bool { return reflect.DeepEqual(r, other) }
+
+// HasMap reports whether the rule depends on pg_ident.conf.
+func (r Rule) HasMap() bool {
+	return slices.ContainsFunc(r.Options, func(o string) bool { return strings.HasPrefix(o, "map=") })
+}
+
+// refuses reports whether the rule certainly refuses an attempt to which it applies.
+func (r Rule) refuses(a Attempt) bool {
+	needsPassword := slices.Contains([]string{"scram-sha-256", "md5", "password", "ldap", "pam", "radius"}, r.Method)
+	needsCertificate := r.Method == "cert" || slices.ContainsFunc(r.Options, func(o string) bool { return strings.HasPrefix(o, "clientcert=") })
+	unsupported := slices.Contains([]string{"reject", "gss", "sspi", "oauth"}, r.Method)
+	return unsupported || needsPassword && a.NoPassword || needsCertificate && !a.Certificate || r.Method == "scram-sha-256" && a.MD5
 }
 
 // Attempt is a login with everything that the rules depend on.
 type Attempt struct {
 	Login
-	From       netip.Addr // zero for a Unix socket
-	NoPassword bool
-	TLS        bool // the server offers TLS
+	From        netip.Addr // zero for a Unix socket
+	NoPassword  bool
+	MD5         bool // the role's password is stored as an MD5 hash
+	Certificate bool // the client offers one
+	TLS         bool // the server offers TLS
 }
 
 // Refused reports whether the rules certainly refuse the attempt. A rule with a group, a pattern or a host name may
@@ -103,8 +123,7 @@ func (a Attempt) refusedAs(connection string, rules []Rule) bool {
 		if r.Type != connection && !anyTCP {
 			continue
 		}
-		needsPassword := slices.Contains([]string{"scram-sha-256", "md5", "password", "ldap", "pam", "radius"}, r.Method)
-		refuses := r.Method == "reject" || needsPassword && a.NoPassword
+		refuses := r.refuses(a)
 		m := min(a.matchesDatabase(r.Databases), matchesName(r.Users, a.User), a.matchesAddress(r))
 		if m == always || m == maybe && !refuses {
 			return refuses

@@ -11,7 +11,7 @@ import (
 
 // changed returns the values that pgproxy init leaves, with the given pairs of a name and a value.
 func changed(pairs ...string) map[string]string {
-	all := map[string]string{"max_connections": "100", "superuser_reserved_connections": "3", "archive_mode": "off", "shared_buffers": "16384", "huge_pages": "try"}
+	all := map[string]string{"shared_buffers": "16384", "huge_pages": "try"}
 	for _, s := range Settings(Server{}) {
 		all[s.Name] = s.Ample
 	}
@@ -48,16 +48,31 @@ func TestSettings(t *testing.T) {
 		{"no rebuild", with(func(s *Server) { s.RewindOnly = true }), changed("wal_log_hints", "off"), changed("wal_log_hints", "off"), cluster.CanFollow, "rewind"},
 		{"DRBD", with(func(s *Server) { s.OnDRBD = true }), changed("hot_standby", "off"), changed("hot_standby", "off"), none, ""},
 		{"shared", with(func(s *Server) { s.Shared = changed() }), changed(), changed("hot_standby", "off"), cluster.CanStart, "config set postgresql.hot_standby=on"},
-		{"reserved", three, changed(), changed("max_connections", "3"), cluster.CanStart, "max_connections = '100'"},
 		{"memory", three, changed(), changed("shared_buffers", "9999999"), cluster.CanStart, "shared_buffers = '16384'"},
 		{"huge pages", three, changed(), changed("huge_pages", "on"), cluster.CanStart, "huge_pages = 'try'"},
 	} {
 		v := Values{Running: c.running, Configured: maps.Clone(c.configured)}
-		got := append(CheckSettings(c.server, v), CheckStart(c.server, v, Memory{Total: 1 << 30})...)
+		got := append(CheckSettings(c.server, v), CheckStart(c.server, v, Stored{}, Memory{Total: 1 << 30})...)
 		if c.blocks == none && len(got) > 0 {
 			t.Errorf("%s: got %v, want no defect", c.name, got)
 		} else if c.blocks != none && (len(got) != 1 || got[0].Blocks != c.blocks || !strings.Contains(got[0].String(), c.text)) {
 			t.Errorf("%s: got %#v, want one defect that blocks %b and has %q", c.name, got, c.blocks, c.text)
+		}
+	}
+}
+
+func TestStored(t *testing.T) {
+	running := changed("wal_level", "logical", "max_prepared_transactions", "5")
+	v := Values{Running: running, Configured: changed("max_replication_slots", "2", "max_prepared_transactions", "0")}
+	for stored, want := range map[Stored]string{
+		{Version: 150000, Slots: 2}:           "",
+		{Version: 150000, Slots: 3}:           "max_replication_slots = '10'",
+		{Version: 150000, Prepared: 1}:        "max_prepared_transactions = '5'",
+		{Version: 180000, LogicalSlot: "cdc"}: "wal_level = 'logical'",
+		{Version: 190000, LogicalSlot: "cdc"}: "",
+	} {
+		if got := CheckStart(Server{}, v, stored, Memory{}); (len(got) == 0) != (want == "") || want != "" && !strings.Contains(got[0].Advice, want) {
+			t.Errorf("CheckStart with %+v = %v, want %q", stored, got, want)
 		}
 	}
 }
@@ -82,12 +97,17 @@ func TestRefused(t *testing.T) {
 		{stream, "host replication all all - reject; host replication repl all - md5", true},
 		{stream, "host replication repl db2 - md5", false},
 		{stream, "hostssl replication repl all - md5", true},
+		{secure, "hostssl replication repl all - md5 clientcert=verify-full", true},
+		{secure, "hostssl replication repl all - cert", true},
+		{Attempt{Login: stream.Login, From: from, TLS: true, Certificate: true}, "hostssl replication repl all - cert", false},
+		{Attempt{Login: stream.Login, From: from, MD5: true}, "host replication repl all - scram-sha-256", true},
+		{stream, "host replication repl all - gss", true},
 		{secure, "hostnossl replication all all - reject; hostssl replication repl all - md5", false},
 	} {
 		var rules []Rule
 		for line := range strings.SplitSeq(c.rules, "; ") {
 			f := strings.Fields(line)
-			rules = append(rules, Rule{Type: f[0], Databases: List(f[1]), Users: List(f[2]), Address: f[3], Netmask: f[4], Method: f[5]})
+			rules = append(rules, Rule{Type: f[0], Databases: List(f[1]), Users: List(f[2]), Address: f[3], Netmask: f[4], Method: f[5], Options: f[6:]})
 		}
 		if got := c.attempt.Refused(rules); got != c.want {
 			t.Errorf("%+v with %q: Refused = %t, want %t", c.attempt, c.rules, got, c.want)

@@ -2,6 +2,7 @@ package readiness
 
 import (
 	"fmt"
+	"net/netip"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -12,6 +13,7 @@ type Role struct {
 	Replication    bool   // true for the replication role, false for the monitor role
 	Key            string // the configuration key that names the role
 	PasswordFile   string
+	Certificate    bool // the role's logins offer a client certificate
 
 	Exists     bool `json:"exists"`
 	CanLogIn   bool `json:"can_log_in"`
@@ -20,6 +22,13 @@ type Role struct {
 	NoSessions bool `json:"no_sessions"` // CONNECTION LIMIT is 0
 	CanConnect bool `json:"can_connect"` // it has the privilege for Database
 	CanRewind  bool `json:"can_rewind"`
+	ReadsStats bool `json:"reads_stats"` // it has the privileges of pg_read_all_stats
+	MD5        bool `json:"md5"`         // its password is stored as an MD5 hash
+}
+
+// Attempt returns a login of the role from an address.
+func (r Role) Attempt(l Login, from netip.Addr) Attempt {
+	return Attempt{Login: l, From: from, Certificate: r.Certificate, MD5: r.MD5}
 }
 
 // WhyNoLogin returns the reason why no server lets the role do its work, and the advice. Both are empty if the
@@ -42,9 +51,15 @@ func (r Role) WhyNoLogin() (text, advice string) {
 	return "", ""
 }
 
-// CheckRewind returns the defect of a replication role that lacks the privileges for pg_rewind, if it does.
-func (r Role) CheckRewind(s Server) []cluster.Defect {
-	if r.CanRewind || s.OnDRBD && s.Others == 0 {
+// CheckPrivileges returns the defect of a role that can log in, but lacks the privileges for its work.
+func (r Role) CheckPrivileges(s Server) []cluster.Defect {
+	if !r.Replication && !r.ReadsStats {
+		return []cluster.Defect{{
+			Blocks: cluster.CanLead, Advice: Run(Primary, Psql("GRANT pg_monitor TO "+name(r.User))),
+			Text: fmt.Sprintf("the role %q lacks pg_monitor, so the members cannot see which standbys stream", r.User),
+		}}
+	}
+	if !r.Replication || r.CanRewind || s.OnDRBD && s.Others == 0 {
 		return nil
 	}
 	text := fmt.Sprintf("the role %q lacks the privileges that pg_rewind needs", r.User)

@@ -181,7 +181,7 @@ func keepsListening(before, after string, hosts []string) bool {
 	return !slices.ContainsFunc(hosts, func(host string) bool { return listens(before, host) && !listens(after, host) })
 }
 
-// List splits the value of a setting that is a list.
+// List splits the value of listen_addresses.
 func List(value string) (entries []string) {
 	for entry := range strings.SplitSeq(value, ",") {
 		if entry = strings.Trim(entry, ` "`); entry != "" {

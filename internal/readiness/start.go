@@ -33,9 +33,7 @@ var Directories = []string{
 }
 
 // StartSettings lists the settings that CheckStart and CheckWritable read, apart from those of Settings.
-var StartSettings = []string{
-	"max_connections", "superuser_reserved_connections", "reserved_connections", "archive_mode", "shared_buffers", "huge_pages", readOnly,
-}
+var StartSettings = []string{"shared_buffers", "huge_pages", readOnly}
 
 // Memory describes the memory of a host, in bytes. The zero value means that it is unknown.
 type Memory struct {
@@ -43,8 +41,16 @@ type Memory struct {
 	HugePages uint64
 }
 
-// CheckStart finds the configured values that PostgreSQL accepts singly, and with which it would not start.
-func CheckStart(s Server, v Values, m Memory) (all []cluster.Defect) {
+// Stored describes the objects that a start loads from the data directory.
+type Stored struct {
+	Version         uint64 // server_version_num
+	Slots, Prepared uint64 // numbers of permanent replication slots and of prepared transactions
+	LogicalSlot     string // name of a permanent logical slot, or ""
+}
+
+// CheckStart finds the configured values that prevent a start because of the server's data or the host's memory. A trial
+// start has neither.
+func CheckStart(s Server, v Values, stored Stored, m Memory) (all []cluster.Defect) {
 	number := func(name string) uint64 {
 		n, _ := strconv.ParseUint(v.Configured[name], 10, 64) // A setting that the version lacks counts as 0.
 		return n
@@ -59,12 +65,15 @@ func CheckStart(s Server, v Values, m Memory) (all []cluster.Defect) {
 			}
 		}
 	}
-	if number("superuser_reserved_connections")+number("reserved_connections") >= number("max_connections") {
-		blame("the reserved connections must be fewer than max_connections", "max_connections", "superuser_reserved_connections", "reserved_connections")
+	if stored.Slots > number("max_replication_slots") {
+		blame(fmt.Sprintf("the server has %d replication slots", stored.Slots), "max_replication_slots")
 	}
-	needsWAL := number("max_wal_senders") > 0 || v.Configured["archive_mode"] != "off"
-	if v.Configured["wal_level"] == "minimal" && needsWAL {
-		blame("wal_level = minimal allows neither WAL senders nor archiving", "wal_level", "max_wal_senders", "archive_mode")
+	if stored.Prepared > number("max_prepared_transactions") {
+		blame(fmt.Sprintf("the server has %d prepared transactions", stored.Prepared), "max_prepared_transactions")
+	}
+	// From PostgreSQL 19 on, a logical slot raises the level from replica by itself.
+	if level := v.Configured["wal_level"]; stored.LogicalSlot != "" && (level == "minimal" || level == "replica" && stored.Version < 190000) {
+		blame("the logical replication slot "+stored.LogicalSlot+" needs a higher level", "wal_level")
 	}
 	const blockSize = 8 << 10
 	switch buffers := number("shared_buffers") * blockSize; {

@@ -49,8 +49,9 @@ type statusProblem struct {
 	Member string `json:"member,omitempty"`
 	Reason string `json:"reason"`
 
-	problem string    // Kind of the pcp.Problem
-	since   time.Time // zero if unknown
+	problem  string    // Kind of the pcp.Problem
+	since    time.Time // zero if unknown
+	repeated bool      // see pcp.Problem
 }
 
 func (t statusProblem) String() string {
@@ -214,7 +215,7 @@ func NewStatus(status pcp.Status) Status {
 		s.Change = &changes[n-1]
 	}
 	for _, p := range status.Problems {
-		switch t := (statusProblem{Kind: legacyKind(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind, since: p.Since}); {
+		switch t := (statusProblem{Kind: legacyKind(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind, since: p.Since, repeated: p.Repeated}); {
 		case !s.hasLineFor(p, status.Problems):
 		case p.Note:
 			s.Notes = append(s.Notes, t)

@@ -20,6 +20,7 @@ func (s clusterStatus) Advice() string {
 	// A failover would rebuild a restored primary, whose data the operator may want to keep.
 	quarantined := slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Status == "quarantine" })
 	noPrimary := (s.Primary == "" || s.primaryDown()) && !s.standbyCluster()
+	failing := slices.IndexFunc(s.Trouble, func(p statusProblem) bool { return p.repeated })
 	switch unadopted := s.problem("not_adopted"); {
 	case s.CutOff != nil || w.NoBackends:
 	case s.problem("restore") != nil:
@@ -28,6 +29,8 @@ func (s clusterStatus) Advice() string {
 		return "if " + unadopted.Node + " has the current data, " + s.run("adopt "+unadopted.Node)
 	case s.problem("crash_recovery") != nil:
 		return `wait until the crash recovery has ended, or see "Crash recovery" in busy-servers.md`
+	case w.Operation != nil && failing >= 0 && (noPrimary || w.Outage != nil):
+		return "remove the cause of the error on " + s.Trouble[failing].Node + ", whose agent keeps trying"
 	case w.Operation != nil && !stuck && (noPrimary || w.Outage != nil):
 		return "wait until the " + w.Operation.Kind + " has ended"
 	case noPrimary && w.Patroni:

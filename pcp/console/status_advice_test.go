@@ -34,6 +34,12 @@ func TestAdvice(t *testing.T) {
 		"stuck and off":    {"down", pcp.Watchdog{Operation: failover, Problems: blocked}, blocked, lookUp},
 		"up, not replaced": {"up", pcp.Watchdog{Failover: true, Outage: &pcp.Outage{}, Problems: blocked}, blocked, lookUp},
 		"a failover runs":  {"down", pcp.Watchdog{Failover: true, Operation: failover}, nil, "wait until the failover has ended"},
+		"a step fails": {
+			"down",
+			pcp.Watchdog{Failover: true, Operation: failover},
+			[]pcp.Problem{{Kind: "agent", Node: "h2", Repeated: true}},
+			"remove the cause of the error on h2, whose agent keeps trying",
+		},
 		"a failover waits": {"down", pcp.Watchdog{Failover: true, Operation: failover, Problems: blocked}, blocked, lookUp},
 		"Patroni":          {"down", pcp.Watchdog{Patroni: true, External: true}, nil, "run patronictl list"},
 		"another manager":  {"down", pcp.Watchdog{External: true}, nil, lookUp},

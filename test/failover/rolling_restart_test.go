@@ -186,7 +186,7 @@ func TestRestartThreeServers(tt *testing.T) {
 	defer t.clients(readAddress, restartRead)()
 
 	undo := t.edit("shared_preload_libraries = 'missing'", h3)
-	t.restart(false, "shared_preload_libraries names missing")
+	t.restart(false, `could not access file "missing"`)
 	undo()
 	undo = t.edit("max_connections = 90", h3)
 	t.restart(false, "make the change on every server")

@@ -16,8 +16,7 @@ const StreamAfterRewindTimeout = 2 * time.Minute
 // Next returns the step that the agent should take next. It is level-triggered: once v shows the effect of a
 // step, Next stops returning that step.
 func Next(v View) Step {
-	s := v.askLeader(v.guardSurplus(next(v)))
-	s.For = v.purpose(s)
+	s := v.needed()
 	t, ok := v.Tried[s.Action]
 	if s.Action == ActionNone || !ok || t.For != s.For {
 		return s
@@ -26,6 +25,21 @@ func Next(v View) Step {
 		return Step{Why: "waiting before the next attempt", Trouble: fmt.Sprintf("%s: %s", s.Action, t.Err)}
 	}
 	return s
+}
+
+// needed returns the step that the server needs, even if its retry is not due.
+func (v View) needed() Step {
+	s := v.askLeader(v.guardSurplus(next(v)))
+	s.For = v.purpose(s)
+	return s
+}
+
+// Failing returns the last error of step s if it has failed twice, and otherwise "".
+func (v View) Failing(s Step) string {
+	if t := v.Tried[s.Action]; t.For == s.For && t.Count >= 2 {
+		return fmt.Sprintf("%s: %s", s.Action, t.Err)
+	}
+	return ""
 }
 
 // purpose returns a string that identifies step s together with the cluster's current primary and timeline.

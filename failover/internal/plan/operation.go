@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -203,6 +204,7 @@ func Report(v View) cluster.Local {
 		l.Streamed = s.Streamed
 	}
 	step := Next(v)
+	l.Failing = v.Failing(v.needed())
 	l.Trouble, l.WantsRebuild, l.RebuildCommand, l.CrashedAgain = step.Trouble, step.Wants, v.HasCommand, v.awaitsMove()
 	if b := v.State.Backend(v.Backend); b != nil && b.Recovery != nil {
 		l.Recovery = b.Recovery.ID
@@ -238,6 +240,10 @@ func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 			l.Detached = s.detached()
 			return
 		}
+		// A promotion that crashes the server alternates with a start.
+		promote := Step{Action: ActionPromote, Operation: o.ID}
+		promote.For = v.purpose(promote)
+		l.Failing = cmp.Or(l.Failing, v.Failing(promote))
 		ownsDisk := v.Disk.Shared && v.Disk.Usable
 		tookOver := v.onNewerTimeline() || ownsDisk
 		l.Promoted = s.State == cluster.ServerPrimary && tookOver

@@ -104,7 +104,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		Shared:             m.sharedDocument, Reversed: m.reportReversal, Login: m.logInToOwnServer,
 		Monitor: func() agent.MonitorRole {
 			c := m.running().Monitor
-			return agent.MonitorRole{User: c.User, Database: c.Database, PasswordFile: c.PasswordFile}
+			return agent.MonitorRole{User: c.User, Database: c.Database, PasswordFile: c.PasswordFile, Certificate: m.running().BackendTLS.CertFile != ""}
 		},
 		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
 		Bounds:  m.agentBounds,

@@ -11,12 +11,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/osuser"
 )
 
 // These are the paths that the packages and the systemd unit use.
@@ -87,13 +86,7 @@ func (o Owner) groups(ctx context.Context) (ids []uint32) {
 	if known, ok := knownGroups.Load(o.UID); ok {
 		return known.([]uint32)
 	}
-	list, _ := execute(exec.CommandContext(ctx, "id", "-G", strconv.Itoa(o.UID))) // Most programs need no group.
-	for field := range strings.FieldsSeq(list) {
-		if id, err := strconv.ParseUint(field, 10, 32); err == nil {
-			ids = append(ids, uint32(id))
-		}
-	}
-	if len(ids) > 0 {
+	if ids = osuser.Groups(ctx, uint32(o.UID)); len(ids) > 0 { // Most programs need no group.
 		knownGroups.Store(o.UID, ids)
 	}
 	return ids

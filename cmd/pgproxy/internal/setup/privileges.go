@@ -2,16 +2,13 @@ package setup
 
 import (
 	"context"
-	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"syscall"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/pgproxy/pgproxy/internal/osuser"
 	"github.com/pgproxy/pgproxy/internal/volumes"
 )
 
@@ -29,21 +26,7 @@ func (o Owner) As(f func() error) error {
 	if o.UID == 0 || os.Geteuid() != 0 {
 		return f()
 	}
-	var groups []int
-	for _, id := range o.groups(context.Background()) {
-		groups = append(groups, int(id))
-	}
-	done := make(chan error)
-	go func() {
-		// These calls affect only the current thread. It is never unlocked, so it ends with the goroutine.
-		runtime.LockOSThread()
-		err := errors.Join(unix.Setgroups(groups), unix.Setfsgid(o.GID), unix.Setfsuid(o.UID))
-		if err == nil {
-			err = f()
-		}
-		done <- err
-	}()
-	return <-done
+	return osuser.As(uint32(o.UID), uint32(o.GID), o.groups(context.Background()), f)
 }
 
 // callAs returns f(arg), which it calls with a user's access to files.

@@ -272,8 +272,13 @@ func (k *Keeper) followPrimary(ctx context.Context, v view, l *cluster.Local) er
 			return nil
 		}
 	}
-	if p := k.deps.Agents(ctx)[v.state.Primary]; p != nil && p.Archived != nil && p.Archived.Timeline == v.state.Timeline {
+	switch p := k.deps.Agents(ctx)[v.state.Primary]; {
+	case p == nil:
+	case p.Archived != nil && p.Archived.Timeline == v.state.Timeline:
 		next = archivePosition{SystemID: v.state.SystemID, Archived: *p.Archived}
+	case next.Timeline == 0 && len(p.MoreSettings) > 0 && p.MoreSettings["archive_mode"] == "":
+		// The primary has the default, off. There is no archive yet, so a promotion leaves no hole in it.
+		return k.setPosition(nil)
 	}
 	return k.setPosition(&next)
 }

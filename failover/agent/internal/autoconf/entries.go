@@ -2,9 +2,10 @@ package autoconf
 
 import (
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // Entry is the line of one setting in postgresql.auto.conf, or its absence. Records on disk store it as JSON.
@@ -48,25 +49,14 @@ func Same(name string, x, y Entry) bool {
 	return x.Set == y.Set && slices.Equal(elements(name, x.Value), elements(name, y.Value))
 }
 
-// listElement matches one element of a list, which may be quoted like an identifier.
-var listElement = regexp.MustCompile(`"((?:[^"]|"")*)"|[^,\s"](?:[^,]*[^,\s])?`)
-
 // elements splits a value into the arguments for ALTER SYSTEM. For the settings that PostgreSQL marks with
 // GUC_LIST_QUOTE, that command takes each argument as one element, even if it contains a comma.
-func elements(name, value string) (all []string) {
-	identifiers := name == "search_path" || name == "temp_tablespaces"
-	if !identifiers && !strings.HasSuffix(name, "_libraries") || strings.Contains(name, ".") {
-		return []string{value}
+func elements(name, value string) []string {
+	switch {
+	case name == "search_path" || name == "temp_tablespaces":
+		return pgconf.Identifiers(value)
+	case strings.HasSuffix(name, "_libraries") && !strings.Contains(name, "."):
+		return pgconf.Elements(value)
 	}
-	for _, m := range listElement.FindAllStringSubmatch(value, -1) {
-		switch {
-		case m[0][0] == '"':
-			all = append(all, strings.ReplaceAll(m[1], `""`, `"`))
-		case identifiers:
-			all = append(all, strings.ToLower(m[0]))
-		default:
-			all = append(all, m[0])
-		}
-	}
-	return all
+	return []string{value}
 }

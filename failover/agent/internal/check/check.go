@@ -54,6 +54,7 @@ type pass struct {
 	deps     *Deps
 	backends []cluster.Backend
 	probed   func() map[string]cluster.Observation
+	fresh    bool // the trial start runs even if its inputs are unchanged
 	result   result
 
 	// checkServer fills in the remaining fields.
@@ -61,6 +62,8 @@ type pass struct {
 	values               readiness.Values
 	replication, monitor readiness.Role
 	roleAtFault          map[string]bool // the roles whose catalog entry explains a refused login
+	gainedGroup          bool            // the server's user has a group that pgproxy lacks
+	untried              error           // why the trial start has no verdict
 }
 
 func (k *Keeper) newPass(backends []cluster.Backend, probed func() map[string]cluster.Observation) *pass {
@@ -92,11 +95,12 @@ func (c *pass) add(part checkPart, found ...cluster.Defect) {
 }
 
 // check checks the server of a running agent. Of the passive host of a DRBD disk, it checks only the programs.
-func (k *Keeper) check(ctx context.Context) *result {
+func (k *Keeper) check(ctx context.Context, fresh bool) *result {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	state := k.deps.State()
 	c := k.newPass(state.Backends, k.deps.Observations)
+	c.fresh = fresh
 	passive := state.Passive(k.deps.Backend)
 	if c.add(partHost, k.deps.Host(passive)...); passive {
 		return &c.result
@@ -229,12 +233,12 @@ func (k *Keeper) describeDefects(r *result) (texts []string) {
 // Defects checks the server now. Unlike those of Report, the defects are not confirmed by a second check. The error says
 // why the server could not be queried.
 func (k *Keeper) Defects(ctx context.Context) ([]cluster.Defect, error) {
-	r := k.check(ctx)
+	r := k.check(ctx, true)
 	return r.defects(), r.err
 }
 
 // Lacks checks the server now, and describes the defects except those of Deps.Host.
-func (k *Keeper) Lacks(ctx context.Context) []string { return k.describeDefects(k.check(ctx)) }
+func (k *Keeper) Lacks(ctx context.Context) []string { return k.describeDefects(k.check(ctx, false)) }
 
 // Missing is like Lacks without a cluster state. probed returns the observations of the backends' addresses.
 func (k *Keeper) Missing(ctx context.Context, backends []cluster.Backend, probed func() map[string]cluster.Observation) ([]string, error) {

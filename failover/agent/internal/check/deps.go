@@ -19,6 +19,7 @@ type Deps struct {
 	StateDir     string // directory of the agent's files; "" if no agent runs
 	OnDRBD       bool
 	StartCommand bool // agent.start_command starts the server
+	TrialStart   bool // agent.trial_start
 	Server       *local.Server
 	Log          *slog.Logger
 	Peers        Peers
@@ -51,8 +52,10 @@ type Deps struct {
 
 // Peers gives access to the other servers as the replication role.
 type Peers struct {
-	Address  func(*cluster.Backend) string
-	Connect  func(ctx context.Context, b *cluster.Backend, replication bool, adjust func(*pgconn.Config)) (query.Session, error)
+	Address func(*cluster.Backend) string
+	Connect func(ctx context.Context, b *cluster.Backend, replication bool, adjust func(*pgconn.Config)) (query.Session, error)
+	// Libpq logs in as the WAL receiver would. An error has libpq's message.
+	Libpq    func(context.Context, *cluster.Backend) error
 	Identify func(context.Context, *pgconn.PgConn) (cluster.Observation, error)
 	// Compare returns an error unless the server found at Address is the one that the health checks have probed.
 	Compare func(b *cluster.Backend, found, probed cluster.Observation) error

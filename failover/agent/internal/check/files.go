@@ -19,7 +19,6 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/osuser"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/readiness"
@@ -30,6 +29,9 @@ import (
 
 // minFreeInodes is the number of files that a start or a promotion may have to create.
 const minFreeInodes = 100
+
+// maxUnreadable is the number of unreadable files that a check names.
+const maxUnreadable = 5
 
 // sharedMemory is the directory in which the C library creates POSIX shared memory.
 const sharedMemory = "/dev/shm"
@@ -87,6 +89,8 @@ func (c *pass) checkAccess(path string, mode uint32, blocks cluster.Ability) boo
 	err := unix.Access(path, mode)
 	if err == nil {
 		return true
+	} else if errors.Is(err, unix.EPERM) && !c.checkMutable(path, blocks) {
+		return false
 	}
 	verb := "write"
 	if unix.Access(path, mode&^unix.W_OK) != nil {
@@ -95,6 +99,26 @@ func (c *pass) checkAccess(path string, mode uint32, blocks cluster.Ability) boo
 	d := cluster.Defect{Blocks: blocks, Text: fmt.Sprintf("the server cannot %s %s: %v", verb, path, err), Advice: "restore it on " + c.server.Name}
 	if errors.Is(err, fs.ErrPermission) {
 		d.Advice = c.giveBack(path)
+	}
+	c.add(partServer, d)
+	return false
+}
+
+// checkMutable reports whether path is free of the attributes that keep even its owner from replacing it, and records a
+// defect if it is not.
+func (c *pass) checkMutable(path string, blocks cluster.Ability) bool {
+	var info unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_TYPE, &info) != nil {
+		return true // Its absence is not this function's concern.
+	}
+	d := cluster.Defect{Blocks: blocks}
+	switch mounted := info.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 && info.Mode&unix.S_IFMT == unix.S_IFREG; {
+	case info.Attributes&(unix.STATX_ATTR_IMMUTABLE|unix.STATX_ATTR_APPEND) != 0, errors.Is(unix.Access(path, unix.W_OK), unix.EPERM):
+		d.Text, d.Advice = path+" is immutable or append-only, but must be changed", readiness.Run(c.server.Name, "sudo chattr -ia "+readiness.Word(disk.Resolve(path)))
+	case mounted && path == autoconf.Path(c.deps.Server.DataDir()):
+		d.Text, d.Advice = path+" is a mount point, but must be replaced", "make it an ordinary file on "+c.server.Name
+	default:
+		return true
 	}
 	c.add(partServer, d)
 	return false
@@ -135,6 +159,12 @@ func (c *pass) checkDataDirectory(version uint64) {
 		}
 	}
 	c.checkAccess(filepath.Join(data, "global", "pg_control"), unix.R_OK|unix.W_OK, cluster.AllAbilities)
+	if opts := filepath.Join(data, trialEnd); disk.Exists(opts) && c.checkMutable(opts, cluster.CanStart) {
+		c.checkAccess(opts, unix.W_OK, cluster.CanStart)
+	}
+	c.checkMutable(filepath.Join(data, "postmaster.pid"), cluster.CanStart)
+	c.checkMutable(filepath.Join(data, "standby.signal"), cluster.CanLead)
+	c.checkMutable(autoconf.Path(data), cluster.CanLead|cluster.CanFollow)
 	strays := []string{"recovery.conf"}
 	if version >= 150000 { // Until then, an exclusive backup has this file.
 		strays = append(strays, "backup_label")
@@ -183,23 +213,6 @@ func (c *pass) checkMovedFiles() {
 	}
 }
 
-// checkPassphrase finds an encrypted TLS key whose passphrase the server would ask for on a terminal.
-func (c *pass) checkPassphrase() {
-	settings, _ := c.deps.Server.FileSettings() // readValues has reported an error.
-	key := pgconf.TLSFiles(settings, c.deps.Server.DataDir())["ssl_key_file"]
-	// A preloaded library or the start command can supply the passphrase too.
-	supplied := settings["ssl_passphrase_command"] != "" || strings.Contains(settings["shared_preload_libraries"], "passphrase") || c.deps.StartCommand
-	if key == "" || supplied {
-		return
-	}
-	if content, _ := inputlimit.ReadFile(key, inputlimit.MaxFile); encryptedKey.Match(content) { // checkTLSFiles reports an error.
-		c.cannotStart(errors.New("ssl_key_file "+key+" needs a passphrase"), "decrypt that file on "+c.server.Name+", or set ssl_passphrase_command")
-	}
-}
-
-// encryptedKey matches an encrypted key in the format of PKCS #8, and in OpenSSL's older one.
-var encryptedKey = regexp.MustCompile(`(?m)^(-----BEGIN ENCRYPTED PRIVATE KEY|Proc-Type: 4,ENCRYPTED)`)
-
 // checkInodes finds a file system on which no file can be created, although it may have free space.
 func (c *pass) checkInodes(dirs []string) {
 	for _, dir := range dirs {
@@ -221,7 +234,7 @@ func (c *pass) checkOutsideFiles(logFile string) {
 	inData := func(path string) string {
 		return pgconf.Resolve(filepath.Join(c.deps.Server.DataDir(), "PG_VERSION"), path)
 	}
-	sockets := readiness.List(configured["unix_socket_directories"])
+	sockets := pgconf.Elements(configured["unix_socket_directories"])
 	for _, dir := range sockets {
 		if !strings.HasPrefix(dir, "@") { // An abstract socket has no file.
 			c.checkCreatable(inData(dir), "unix_socket_directories")
@@ -231,7 +244,7 @@ func (c *pass) checkOutsideFiles(logFile string) {
 		hasOwn := func(dirs []string) bool {
 			return slices.ContainsFunc(dirs, func(dir string) bool { return disk.Resolve(dir) == disk.Resolve(cfg.Host) })
 		}
-		if before := running["unix_socket_directories"]; hasOwn(readiness.List(before)) && !hasOwn(sockets) {
+		if before := running["unix_socket_directories"]; hasOwn(pgconf.Elements(before)) && !hasOwn(sockets) {
 			c.cannotStart(fmt.Errorf("after a restart, unix_socket_directories would lack %s, where the agent connects", cfg.Host), c.server.Set("unix_socket_directories", cfg.Host))
 		}
 	}
@@ -292,27 +305,36 @@ func (c *pass) checkRejoin() {
 	} else if c.server.Others == 0 {
 		return
 	}
-	unreadable := map[string]bool{}
-	visit := func(rel string, _ fs.FileInfo) error {
-		if path := filepath.Join(data, rel); errors.Is(unix.Access(path, unix.R_OK), fs.ErrPermission) && !unreadable[rel] {
-			unreadable[rel] = true
-			advice := "move it away"
-			// The target of a link may belong to other programs.
-			if strings.HasPrefix(disk.Resolve(path), disk.Resolve(data)+"/") {
-				advice += ", or " + c.giveBack(path)
-			}
-			c.add(partServer, cluster.Defect{
-				Blocks: cluster.CanLead, Advice: advice,
-				Text: fmt.Sprintf("the server cannot read %s: while that file exists, no other server can be rebuilt or rewound from this one", path),
-			})
+	// A base backup and pg_rewind read every file. The directories with the tables and the WAL are too large to walk.
+	left := maxUnreadable
+	_ = filepath.WalkDir(data, func(path string, e fs.DirEntry, err error) error {
+		if err != nil || path == data { // checkDataDirectory has reported an error there, and this function any other.
+			return nil
+		}
+		inBase := filepath.Dir(path) == filepath.Join(data, "base")
+		ofPostgres := filepath.Dir(path) == data && datadir.IsPostgresFile(e.Name())
+		if !ofPostgres && errors.Is(unix.Access(path, unix.R_OK), fs.ErrPermission) {
+			c.addUnreadable(path)
+			left--
+		}
+		switch {
+		case left == 0:
+			return fs.SkipAll
+		case e.IsDir() && (inBase || ofPostgres && e.Name() != "base" && e.Name() != "global"):
+			return fs.SkipDir
 		}
 		return nil
+	})
+}
+
+func (c *pass) addUnreadable(path string) {
+	advice := "move it away"
+	// The target of a link may belong to other programs.
+	if strings.HasPrefix(disk.Resolve(path), c.deps.Server.DataDir()+"/") {
+		advice += ", or " + c.giveBack(path)
 	}
-	entries, _ := os.ReadDir(data) // checkDataDirectory has reported the error.
-	for _, e := range entries {
-		if !datadir.IsPostgresFile(e.Name()) {
-			_ = visit(e.Name(), nil)
-		}
-	}
-	_ = c.deps.WalkConfiguration(data, visit)
+	c.add(partServer, cluster.Defect{
+		Blocks: cluster.CanLead, Advice: advice,
+		Text: fmt.Sprintf("the server cannot read %s: while that file exists, no other server can be rebuilt or rewound from this one", path),
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/osuser"
 )
 
 const (
@@ -38,14 +39,15 @@ type Keeper struct {
 	// dueSince is the start of the oldest check that has not been able to query the server, or nil.
 	dueSince atomic.Pointer[time.Time]
 
-	// refusedByRules has the lines of the logins that the HBA rules in effect seem to refuse. Real logins judge those, and
-	// behind NAT they come from other addresses than checkRules assumes.
-	refusedByRules atomic.Pointer[[]string]
+	trials trials
+	rules  atomic.Pointer[loadedRules] // nil until a check has seen the HBA file unedited
+	groups atomic.Pointer[[]uint32]    // the groups of the server's user when Run began
+
+	interval, delay time.Duration
 
 	// Only Run uses the remaining fields.
-	interval, delay time.Duration
-	parts           map[checkPart][]watchedDefect
-	queriedAt       time.Time // start of the last check whose queries the server answered
+	parts     map[checkPart][]watchedDefect
+	queriedAt time.Time // start of the last check whose queries the server answered
 }
 
 type watchedDefect struct {
@@ -59,17 +61,18 @@ type confirmedDefects struct {
 }
 
 // New returns a Keeper.
-func New(deps Deps) *Keeper { return &Keeper{deps: deps} }
-
-// Run checks the server until ctx ends.
-func (k *Keeper) Run(ctx context.Context) {
-	if k.interval == 0 {
-		k.interval = checkInterval
-	}
+func New(deps Deps) *Keeper {
+	k := &Keeper{deps: deps, interval: checkInterval, trials: trials{turn: make(chan struct{}, 1)}}
 	if shorter, err := time.ParseDuration(os.Getenv("PGPROXY_TEST_READINESS_INTERVAL")); err == nil && shorter > 0 {
 		k.interval = shorter
 	}
 	k.delay = min(confirmationDelay, k.interval)
+	return k
+}
+
+// Run checks the server until ctx ends.
+func (k *Keeper) Run(ctx context.Context) {
+	k.groups.Store(new(osuser.Groups(ctx, k.deps.Server.Owner().Uid)))
 	tick := time.NewTicker(min(time.Second, k.interval))
 	defer tick.Stop()
 	var due time.Time
@@ -89,7 +92,7 @@ func (k *Keeper) Run(ctx context.Context) {
 		}
 		if began := time.Now(); now != "" && !began.Before(due) {
 			k.dueSince.CompareAndSwap(nil, &began)
-			result := k.check(ctx)
+			result := k.check(ctx, false)
 			// What a check finds during a stop or an operation proves nothing.
 			if k.situation() == now && ctx.Err() == nil {
 				due = began.Add(k.record(result, began))

@@ -29,6 +29,7 @@ import (
 type peerLogins struct {
 	backend  *cluster.Backend
 	attempts []loginAttempt
+	libpq    error               // result of the login with libpq, which follows the successful attempts
 	limits   datadir.Limits      // zero if they are unknown
 	found    cluster.Observation // the server at the backend's replication address, if it has one
 }
@@ -40,9 +41,22 @@ type loginAttempt struct {
 	from    netip.Addr // this host's address for that connection; zero for a Unix socket
 }
 
-// tryPeer makes the logins with which the local server would follow b, until one fails. It makes one at a time, because
-// the role may have a connection limit.
-func (c *pass) tryPeer(ctx context.Context, b *cluster.Backend) peerLogins {
+// tryPeer makes the logins with which the local server would follow b. pgproxy's driver goes first, because libpq's
+// programs show no SQLSTATE. If only libpq fails, a second round tells whether the server was just full or stopping.
+func (c *pass) tryPeer(ctx context.Context, b *cluster.Backend) (p peerLogins) {
+	for range 2 {
+		if p = c.tryDriver(ctx, b); p.attempts[len(p.attempts)-1].err != nil {
+			break
+		}
+		if p.libpq = c.deps.Peers.Libpq(ctx, b); p.libpq == nil || errors.Is(p.libpq, context.DeadlineExceeded) {
+			break
+		}
+	}
+	return p
+}
+
+// tryDriver makes the logins until one fails. It makes one at a time, because the role may have a connection limit.
+func (c *pass) tryDriver(ctx context.Context, b *cluster.Backend) peerLogins {
 	p := peerLogins{backend: b}
 	for _, l := range readiness.ReplicationLogins(c.replication.User) {
 		attempt := loginAttempt{Login: l}
@@ -105,6 +119,16 @@ func (c *pass) judgePeer(p peerLogins) {
 		delete(c.result.undecided, part)
 		c.add(part, d)
 		return
+	}
+	switch _, absent := errors.AsType[*local.NotStartedError](p.libpq); {
+	case errors.Is(p.libpq, context.DeadlineExceeded), errors.Is(p.libpq, context.Canceled):
+		c.result.undecided[part] = true
+	case absent:
+		c.add(part, cluster.Defect{Text: fmt.Sprintf("the login to %s cannot be tried with libpq: %v", b.Name, p.libpq)})
+	case p.libpq != nil:
+		d.Text = fmt.Sprintf("the WAL receiver of %s could not log in to %s: %s", c.server.Name, b.Name, oneLine(p.libpq))
+		d.Advice = "check ~/.postgresql of " + c.ownerName() + ", the server's environment and agent.replication.options on " + c.server.Name
+		c.add(part, d)
 	}
 	if !p.found.Ready {
 		return

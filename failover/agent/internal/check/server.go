@@ -31,15 +31,12 @@ func (c *pass) checkServer(ctx context.Context, conn query.Conn) (limits datadir
 		})
 		return limits, nil
 	}
-	if err := c.checkStart(ctx, conn); err != nil {
-		return limits, err
-	}
-	c.checkRejoin()
-	for _, check := range []func(context.Context, query.Conn) error{c.checkRoles, c.checkSyncNames, c.noteLeftovers} {
+	for _, check := range []func(context.Context, query.Conn) error{c.checkRoles, c.checkStart, c.checkSyncNames, c.noteLeftovers} {
 		if err := check(ctx, conn); err != nil {
 			return limits, err
 		}
 	}
+	c.checkRejoin()
 	return local.QueryLimits(ctx, conn)
 }
 
@@ -53,9 +50,10 @@ const roleQuery = `SELECT (SELECT json_build_object('exists', true, 'can_log_in'
 	'expired', rolvaliduntil < now(), 'no_sessions', rolconnlimit = 0 AND NOT rolsuper,
 	'can_connect', rolsuper OR NOT EXISTS (SELECT FROM pg_database d
 		WHERE datname = %s AND (datconnlimit = 0 OR NOT has_database_privilege(r.oid, d.oid, 'CONNECT'))),
+	'reads_stats', pg_has_role(r.oid, 'pg_read_all_stats', 'USAGE'), 'md5', starts_with(rolpassword, 'md5'),
 	'can_rewind', (SELECT bool_and(has_function_privilege(r.oid, f, 'EXECUTE')) FROM unnest(ARRAY['pg_ls_dir(text,boolean,boolean)',
 		'pg_stat_file(text,boolean)', 'pg_read_binary_file(text)', 'pg_read_binary_file(text,bigint,bigint,boolean)']) f))
-	FROM pg_roles r WHERE rolname = %s)`
+	FROM pg_authid r WHERE rolname = %s)`
 
 // checkRoles checks pgproxy's roles, which are the same on all servers.
 func (c *pass) checkRoles(ctx context.Context, conn query.Conn) error {
@@ -74,8 +72,8 @@ func (c *pass) checkRoles(ctx context.Context, conn query.Conn) error {
 		if d.Text, d.Advice = role.WhyNoLogin(); d.Text != "" {
 			c.roleAtFault[role.User] = true
 			c.add(partServer, d)
-		} else if role.Replication {
-			c.add(partServer, role.CheckRewind(c.server)...)
+		} else {
+			c.add(partServer, role.CheckPrivileges(c.server)...)
 		}
 	}
 	return nil

@@ -1,19 +1,17 @@
 package check
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
@@ -32,15 +30,17 @@ import (
 const resolveTimeout = 2 * time.Second
 
 // CheckStart returns an error if the running server would not start again, or would then not work as it does now.
-func (k *Keeper) CheckStart(ctx context.Context, conn query.Conn) error {
+// With fresh, it repeats the trial start even if its inputs are unchanged.
+func (k *Keeper) CheckStart(ctx context.Context, conn query.Conn, fresh bool) error {
 	c := k.newPass(k.deps.State().Backends, nil)
+	c.fresh = fresh
 	err := c.checkStart(ctx, conn)
 	for _, d := range c.result.defects() {
 		if d.Blocks&cluster.CanStart != 0 {
 			return errors.New(d.String())
 		}
 	}
-	return err
+	return cmp.Or(err, c.untried)
 }
 
 // cannotStart records that the server would not start because of err, unless that is nil.
@@ -53,7 +53,9 @@ func (c *pass) cannotStart(err error, advice string) {
 // startQuery returns the facts on which the needed settings depend, and the places of the server's files.
 const startQuery = `SELECT current_setting('data_checksums'), (SELECT count(*) FROM pg_replication_slots WHERE NOT starts_with(slot_name, '` + plan.SlotPrefix + `')
 		AND NOT (temporary AND starts_with(slot_name, 'pg_repack_'))), -- REPACK has max_repack_replication_slots
-	` + local.LibraryDirectory + `, current_setting('server_version_num'), pg_current_logfile(), pg_is_in_recovery()`
+	` + local.LibraryDirectory + `, current_setting('server_version_num'), pg_current_logfile(), pg_is_in_recovery(),
+	(SELECT count(*) FROM pg_replication_slots WHERE NOT temporary), (SELECT count(*) FROM pg_prepared_xacts),
+	(SELECT min(slot_name::text) FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary), ` + local.WritableRole
 
 // checkStart checks everything that a start reads.
 func (c *pass) checkStart(ctx context.Context, conn query.Conn) error {
@@ -67,10 +69,13 @@ func (c *pass) checkStart(ctx context.Context, conn query.Conn) error {
 	c.server.RewindOnly = !c.server.OnDRBD && c.deps.CanRebuild() != nil
 	libraries, version, logFile := r.Text(), r.Number(), r.Text()
 	inRecovery := r.Text() == "t"
+	stored := readiness.Stored{Version: version, Slots: r.Number(), Prepared: r.Number(), LogicalSlot: r.Text()}
+	writableRole := r.Text() == "t"
 	if inRecovery {
 		c.checkStandbySignal()
 	}
 	c.checkDataDirectory(version)
+	c.checkGroups(ctx)
 	if !c.checkPrograms(ctx) || !c.checkAutoConf() {
 		return ctx.Err()
 	}
@@ -78,15 +83,15 @@ func (c *pass) checkStart(ctx context.Context, conn query.Conn) error {
 		return err
 	}
 	c.add(partServer, readiness.CheckSettings(c.server, c.values)...)
-	c.add(partServer, readiness.CheckStart(c.server, c.values, hostMemory())...)
-	c.add(partServer, readiness.CheckWritable(c.server, c.values, inRecovery)...)
+	c.add(partServer, readiness.CheckStart(c.server, c.values, stored, hostMemory())...)
+	if !writableRole {
+		c.add(partServer, readiness.CheckWritable(c.server, c.values, inRecovery)...)
+	}
 	c.checkListenNames(ctx)
 	c.checkLibraries(libraries)
 	c.checkMovedFiles()
 	c.checkOutsideFiles(logFile)
-	c.cannotStart(c.k.checkTLSFiles(), "correct that file on "+c.server.Name)
-	c.checkPassphrase()
-	return errors.Join(r.Err, c.checkRules(ctx, conn))
+	return errors.Join(r.Err, c.checkRules(ctx, conn), c.checkTrial(ctx, libraries))
 }
 
 // fileSettings lists the settings that name the files of a start, or decide whether it needs them.
@@ -96,7 +101,7 @@ var fileSettings = []string{
 }
 
 // valuesQuery returns the value of each of the given settings, whether it is from the command line, and whether the files differ.
-const valuesQuery = `SELECT s.name, s.setting, s.source = 'command line',
+const valuesQuery = query.Quietly + `SELECT s.name, s.setting, s.source = 'command line',
 		coalesce(f.setting NOT IN (s.setting, current_setting(s.name)), s.source = 'configuration file')
 	FROM pg_settings s LEFT JOIN (SELECT DISTINCT ON (1) lower(name) AS name, setting FROM pg_file_settings ORDER BY 1, seqno DESC) f USING (name)
 	WHERE s.name IN (%s)`
@@ -177,90 +182,13 @@ func hostMemory() (m readiness.Memory) {
 	return m
 }
 
-// checkLibraries looks for the libraries that a start, a login and a standby load. dir is local.LibraryDirectory.
+// checkLibraries looks for the libraries that a login and a standby load. dir is local.LibraryDirectory.
 func (c *pass) checkLibraries(dir string) {
-	for _, name := range []string{"shared_preload_libraries", "session_preload_libraries"} {
-		advice := "install that library on " + c.server.Name
-		if running := c.values.Running[name]; running == "" && c.values.Configured[name] != "" {
-			advice += ", or remove it from the setting"
-		}
-		c.cannotStart(pgconf.CheckLibraries(name, c.values.Configured[name], dir), advice)
-	}
+	const name = "session_preload_libraries"
+	c.cannotStart(pgconf.CheckLibraries(name, c.values.Configured[name], dir), "install that library on "+c.server.Name+", or correct the setting")
 	if _, missing := pgconf.FindLibrary(dir, readiness.ReceiverLibrary); missing && !c.server.OnDRBD {
 		c.add(partServer, cluster.Defect{
 			Blocks: cluster.CanFollow, Text: fmt.Sprintf("the library %s is not in %s", readiness.ReceiverLibrary, dir), Advice: "reinstall PostgreSQL's server package on " + c.server.Name,
 		})
 	}
-}
-
-// rulesQuery returns the rules in the server's HBA file, its path, and the time at which the server last loaded its files.
-const rulesQuery = `SELECT json_build_object('rules', (SELECT json_agg(to_jsonb(r) - 'options' - 'error') FROM pg_hba_file_rules r),
-	'file', current_setting('hba_file'), 'loaded', extract(epoch FROM pg_conf_load_time()))`
-
-// checkRules checks the HBA file. Real logins judge the rules that are in effect. The rules of an edited file take
-// effect with the next reload, which is part of every promotion, so they are compared with the needed logins.
-func (c *pass) checkRules(ctx context.Context, conn query.Conn) error {
-	file := c.deps.Server.Layout().HBAFile
-	if file != "" && !c.checkAccess(file, unix.R_OK, cluster.CanStart) {
-		return nil
-	}
-	invalid, err := query.Row(ctx, conn, local.InvalidLineQuery)
-	if err != nil {
-		return err
-	} else if invalid[0] != "" {
-		c.cannotStart(errors.New("the server's HBA file has an error in "+invalid[0]+"; see pg_hba_file_rules"), "correct that file on "+c.server.Name)
-		return nil
-	}
-	var hba struct {
-		Rules  []readiness.Rule
-		File   string
-		Loaded float64
-	}
-	if err := queryJSON(ctx, conn, rulesQuery, &hba); err != nil {
-		return err
-	}
-	loaded := time.UnixMicro(int64(hba.Loaded * 1e6))
-	edited := changedAfter(hba.File, loaded) || slices.ContainsFunc(hba.Rules, func(r readiness.Rule) bool { return changedAfter(r.File, loaded) })
-	inEffect := !edited && c.values.Configured["ssl"] == c.values.Running["ssl"]
-	var refused, lines, refusedBefore []string
-	if before := c.k.refusedByRules.Load(); before != nil && !inEffect {
-		refusedBefore = *before
-	}
-	try := func(who string, attempt readiness.Attempt, line string) {
-		known := slices.Contains(lines, line) || slices.Contains(refusedBefore, line)
-		if attempt.TLS = c.values.Configured["ssl"] == "on"; attempt.Refused(hba.Rules) && !known {
-			refused, lines = append(refused, who), append(lines, line)
-		}
-	}
-	if own, known := c.ownAttempt(); known && !own.From.IsValid() {
-		try("the agent", own, readiness.SocketLine(own.User))
-	}
-	for _, from := range c.memberAddresses() {
-		if l := (readiness.Login{User: c.monitor.User, Database: c.monitor.Database}); l.User != "" {
-			try(fmt.Sprintf("the role %s from %s", l.User, from), readiness.Attempt{Login: l, From: from}, readiness.MemberLine(from))
-		}
-	}
-	for i := range c.backends {
-		from, known := ipOf(c.deps.Peers.Address(&c.backends[i]))
-		for _, l := range readiness.ReplicationLogins(c.replication.User) {
-			if known && c.backends[i].Name != c.server.Name {
-				try(fmt.Sprintf("the role %s from %s", l.User, from), readiness.Attempt{Login: l, From: from}, readiness.ReplicationLine(l.User, from))
-			}
-		}
-	}
-	if inEffect {
-		c.k.refusedByRules.Store(&lines)
-	} else if len(refused) > 0 {
-		c.add(partServer, cluster.Defect{
-			Blocks: cluster.AllAbilities, Advice: admitAdvice(c.server.Name, lines...),
-			Text: fmt.Sprintf("after the next reload, %s would refuse %s", filepath.Clean(hba.File), strings.Join(refused, ", ")),
-		})
-	}
-	return nil
-}
-
-// changedAfter reports whether a file was changed or replaced after t. It uses the change time, which no tool preserves.
-func changedAfter(path string, t time.Time) bool {
-	var info unix.Stat_t
-	return unix.Stat(path, &info) == nil && time.Unix(info.Ctim.Unix()).After(t)
 }

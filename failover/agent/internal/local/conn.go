@@ -25,6 +25,9 @@ const StartTimeQuery = "SELECT extract(epoch FROM pg_postmaster_start_time())"
 // searches other directories.
 const LibraryDirectory = `(SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR' AND current_setting('dynamic_library_path') = '$libdir')`
 
+// WritableRole is an SQL condition that is true if a role or a database turns default_transaction_read_only off.
+const WritableRole = `EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) s WHERE s ~* '^default_transaction_read_only=(of|[fn0])')`
+
 // ConnConfig returns the configuration for a superuser connection to the local server.
 func (s *Server) ConnConfig() (*pgconn.Config, error) {
 	cfg, err := libpq.ParseConfig(s.cfg.Connect)

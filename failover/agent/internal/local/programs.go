@@ -18,6 +18,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/run"
 )
@@ -42,6 +44,22 @@ func (s *Server) Command(ctx context.Context, program string, args ...string) *e
 	// WaitDelay limits the time to read the remaining output after the process exits. Exceeding it turns a
 	// success into an error, and a busy host can need several seconds.
 	cmd.WaitDelay = 10 * time.Second
+	return cmd
+}
+
+// PostgresCommand returns a Cmd that lets the server's program judge the configuration. The OOM killer prefers that
+// process to the server. With agent.start_command, it gets the server's stack limit, which bounds max_stack_depth.
+func (s *Server) PostgresCommand(ctx context.Context, args ...string) *exec.Cmd {
+	script := `{ echo 1000 >/proc/self/oom_score_adj; `
+	if s.cfg.StartCommand != "" {
+		size, limit := "unlimited", new(unix.Rlimit)
+		if pid, _ := datadir.Postmaster(s.DataDir()); pid != 0 && unix.Prlimit(pid, unix.RLIMIT_STACK, nil, limit) == nil && limit.Cur != unix.RLIM_INFINITY {
+			size = fmt.Sprint(limit.Cur >> 10)
+		}
+		script += `ulimit -S -s ` + size + ` || ulimit -S -s "$(ulimit -H -s)"; `
+	}
+	cmd := s.Command(ctx, "postgres", args...)
+	cmd.Path, cmd.Args = "/bin/sh", slices.Concat([]string{"sh", "-c", script + `} 2>/dev/null; exec "$0" "$@"`}, cmd.Args)
 	return cmd
 }
 
@@ -173,7 +191,10 @@ func (s *Server) ReadControlIn(ctx context.Context, dir string) (datadir.Control
 // need not be running. An error usually means that the configuration is invalid.
 func (s *Server) ConfiguredValue(ctx context.Context, options []string, name string) (string, error) {
 	args := slices.Concat([]string{"-D", s.Paths().Data}, options, []string{"-C", name})
-	out, err := s.Command(ctx, "postgres", args...).Output()
+	if name != "lc_messages" {
+		args = append(args, "-c", "lc_messages=C")
+	}
+	out, err := s.PostgresCommand(ctx, args...).Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		return "", fmt.Errorf("read the server's configuration: %s", run.LastLines(logPrefix.ReplaceAllString(string(exit.Stderr), "$1"), 3))
 	}

@@ -3,9 +3,9 @@ package local
 import (
 	"os"
 	"path/filepath"
-	"strings"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // CreateRuntimeDirectories creates the missing directories for the server's sockets and temporary statistics, as
@@ -22,8 +22,8 @@ func (s *Server) CreateRuntimeDirectories() {
 			s.log.Warn("could not create a directory that the server needs; create it at boot with tmpfiles.d", "err", err)
 		}
 	}
-	for dir := range strings.SplitSeq(settings["unix_socket_directories"], ",") {
-		create(strings.Trim(dir, ` "`), 0o775)
+	for _, dir := range pgconf.Elements(settings["unix_socket_directories"]) {
+		create(dir, 0o775)
 	}
 	if cfg, err := s.ConnConfig(); err == nil { // The command line may name this directory.
 		create(cfg.Host, 0o775)

@@ -2,8 +2,11 @@ package local
 
 import (
 	"os"
+	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/run"
 )
 
 // logFile returns the path of the server log. It prefers agent.log_file, and then the log file of the Debian
@@ -22,8 +25,8 @@ func (s *Server) logFile() string {
 }
 
 // fatalMessagesSince returns the last three fatal messages that were written to the server log after the
-// given file offset. It skips lines that contain a string in ignore. If it finds no message, it returns a
-// reference to the server log, and false.
+// given file offset. It skips lines that contain a string in ignore. If it finds no message, it returns the
+// last lines, which may be in another language, a reference to the server log, and false.
 func (s *Server) fatalMessagesSince(size int64, ignore []string) (text string, found bool) {
 	content, err := os.ReadFile(s.logFile())
 	if err != nil || int64(len(content)) < size {
@@ -32,7 +35,16 @@ func (s *Server) fatalMessagesSince(size int64, ignore []string) (text string, f
 	if faults := fatalMessages(string(content[size:]), ignore); len(faults) > 0 {
 		return strings.Join(faults[max(0, len(faults)-3):], "; "), true
 	}
-	return "see the server log " + s.logFile(), false
+	lines := slices.DeleteFunc(strings.Split(strings.ToValidUTF8(string(content[size:]), "?"), "\n"), func(line string) bool { return containsAny(line, ignore) })
+	last := run.LastLines(timeAndProcess.ReplaceAllString(strings.Join(lines, "\n"), ""), 4)
+	return strings.TrimPrefix(last+"; see the server log "+s.logFile(), "; "), false
+}
+
+// timeAndProcess matches the usual prefix of a line in the server log, which would make each attempt's error a new one.
+var timeAndProcess = regexp.MustCompile(`(?m)^[\d-]+ [\d:.]+ \S+ \[[\d-]+\]:? `)
+
+func containsAny(line string, texts []string) bool {
+	return slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(line, text) })
 }
 
 // fatalMessages returns the FATAL and PANIC messages in a server log, with their DETAIL and without the line
@@ -46,7 +58,7 @@ func fatalMessages(log string, ignore []string) []string {
 		detail := strings.Index(line, "DETAIL:")
 		switch {
 		case at >= 0:
-			if fatal = !slices.ContainsFunc(ignore, func(text string) bool { return strings.Contains(line, text) }); fatal {
+			if fatal = !containsAny(line, ignore); fatal {
 				messages = append(messages, line[at:])
 			}
 		case detail >= 0 && fatal:

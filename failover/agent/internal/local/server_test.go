@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"syscall"
@@ -73,5 +74,17 @@ func TestSilentServer(t *testing.T) {
 	}
 	if err := s.checkNoListener(t.Context()); err != nil {
 		t.Errorf("nobody listens any more: %v", err)
+	}
+}
+
+// TestTranslatedFault checks that a failed start shows the end of a log in which no line is known to be fatal.
+func TestTranslatedFault(t *testing.T) {
+	log := filepath.Join(t.TempDir(), "log")
+	if err := os.WriteFile(log, []byte("2026-12-21 02:00:00.100 UTC [7] ВАЖНО:  нет доступа к файлу\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	want := "ВАЖНО:  нет доступа к файлу; see the server log " + log
+	if got, _ := idleServer(Config{LogFile: log}).fatalMessagesSince(0, nil); got != want {
+		t.Errorf("fatalMessagesSince = %q, want %q", got, want)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
@@ -36,6 +37,21 @@ func (s *Server) Startup() (Startup, error) {
 		return *known, nil
 	}
 	return Startup{Environment: ownEnvironment()}, nil
+}
+
+// NextStartup is like Startup, but also has what agent.start_command or the options of pg_ctl add. It assumes that they
+// will add the same as for the running server.
+func (s *Server) NextStartup() (Startup, error) {
+	host, err := s.Startup()
+	unknown := !isDebianCluster(s.ConfigFile()) && s.Layout().Startup == nil
+	if err != nil || s.cfg.StartCommand == "" && len(host.Control) == 0 && !unknown {
+		return host, err
+	}
+	pid, _ := datadir.Postmaster(s.DataDir()) // Without a process, ReadStartup returns nil.
+	if running := ReadStartup(pid, nil, s.StateFile("pgpass")); running != nil {
+		return *running, nil
+	}
+	return host, nil
 }
 
 // ProgramEnvironment returns the environment for PostgreSQL's tools. It is the server's environment, because

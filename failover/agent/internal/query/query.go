@@ -11,6 +11,10 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
+// Quietly is the prefix for a query that reads pg_file_settings. That view parses the files again, and would log each
+// absent file of include_if_exists. The prefix lasts until the end of the query string.
+const Quietly = "SELECT set_config('log_min_messages', 'fatal', true) WHERE current_setting('is_superuser') = 'on'; "
+
 // Conn runs SQL statements. It is implemented by Session and by the agent's persistent connection.
 type Conn interface {
 	Run(ctx context.Context, sql string) ([]*pgconn.Result, error)
