@@ -3,7 +3,6 @@ package readiness
 import (
 	"fmt"
 	"net/netip"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -72,9 +71,6 @@ type Rule struct {
 	Options   []string `json:"options"`
 	File      string   `json:"file_name"` // exists from PostgreSQL 16 on
 }
-
-// Equal reports whether two rules have the same effect.
-func (r Rule) Equal(other Rule) bool { return reflect.DeepEqual(r, other) }
 
 // HasMap reports whether the rule depends on pg_ident.conf.
 func (r Rule) HasMap() bool {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -56,9 +57,10 @@ func (c *pass) checkRules(ctx context.Context, conn query.Conn) error {
 		return err
 	}
 	loaded, before := time.UnixMicro(int64(hba.Loaded*1e6)), cmp.Or(c.k.rules.Load(), new(loadedRules))
-	touched := changedAfter(hba.File, loaded) || slices.ContainsFunc(hba.Rules, func(r readiness.Rule) bool { return changedAfter(r.File, loaded) })
-	// Only the comparison shows the edit of a file with names, or that an edit has changed no rule.
-	edited := (touched || before.at == hba.Loaded) && !slices.EqualFunc(before.rules, hba.Rules, readiness.Rule.Equal)
+	edited := changedAfter(hba.File, loaded) || slices.ContainsFunc(hba.Rules, func(r readiness.Rule) bool { return changedAfter(r.File, loaded) })
+	if before.at == hba.Loaded { // Only a comparison shows the edit of a file with names, or that an edit has changed no rule.
+		edited = !reflect.DeepEqual(before.rules, hba.Rules)
+	}
 	if !edited && c.values.Configured["ssl"] == c.values.Running["ssl"] {
 		_, lines := c.refusedLogins(hba.Rules, nil)
 		c.k.rules.Store(&loadedRules{hba.Loaded, hba.Rules, lines})
