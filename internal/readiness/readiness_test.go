@@ -77,6 +77,12 @@ func TestStored(t *testing.T) {
 	}
 }
 
+func TestMonitorPrivilege(t *testing.T) {
+	if got := (Role{User: "pgproxy"}).CheckPrivileges(Server{Others: 1}); len(got) != 1 || got[0].Blocks != cluster.CanStart || !strings.Contains(got[0].Advice, "GRANT pg_monitor TO pgproxy") {
+		t.Errorf("without pg_monitor, the defects are %#v, want one that prevents a restart and has the GRANT", got)
+	}
+}
+
 func TestRefused(t *testing.T) {
 	from := netip.MustParseAddr("10.0.0.2")
 	agent := Attempt{Login: Login{User: "postgres", Database: "postgres"}, NoPassword: true}

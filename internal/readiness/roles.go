@@ -54,8 +54,12 @@ func (r Role) WhyNoLogin() (text, advice string) {
 // CheckPrivileges returns the defect of a role that can log in, but lacks the privileges for its work.
 func (r Role) CheckPrivileges(s Server) []cluster.Defect {
 	if !r.Replication && !r.ReadsStats {
+		var blocks cluster.Ability
+		if s.Others > 0 { // A failover works, but pgproxy restart and promote refuse.
+			blocks = cluster.CanStart
+		}
 		return []cluster.Defect{{
-			Blocks: cluster.CanLead, Advice: Run(Primary, Psql("GRANT pg_monitor TO "+name(r.User))),
+			Blocks: blocks, Advice: Run(Primary, Psql("GRANT pg_monitor TO "+name(r.User))),
 			Text: fmt.Sprintf("the role %q lacks pg_monitor, so the members cannot see which standbys stream", r.User),
 		}}
 	}

@@ -259,6 +259,10 @@ func (c *pass) checkOutsideFiles(logFile string) {
 	}
 	if configured["logging_collector"] == "on" {
 		c.checkCreatable(inData(configured["log_directory"]), "log_directory")
+		name := configured["log_filename"]
+		if dir := filepath.Dir(name); dir != "." && name != running["log_filename"] && !disk.Exists(filepath.Join(inData(configured["log_directory"]), dir)) {
+			c.cannotStart(fmt.Errorf("log_filename names the directory %s, which the server does not create", dir), c.server.Set("log_filename", running["log_filename"]))
+		}
 		if logFile != "" && disk.Exists(inData(logFile)) && !c.onlySandboxed(unix.Access(inData(logFile), unix.W_OK)) {
 			c.checkAccess(inData(logFile), unix.W_OK, cluster.CanStart)
 		}

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -97,7 +98,7 @@ func (c *pass) checkStart(ctx context.Context, conn query.Conn) error {
 // fileSettings lists the settings that name the files of a start, or decide whether it needs them.
 var fileSettings = []string{
 	"shared_preload_libraries", "session_preload_libraries", "unix_socket_directories", "logging_collector", "log_directory", "ssl", "port",
-	"data_directory", "hba_file", "dynamic_shared_memory_type",
+	"data_directory", "hba_file", "dynamic_shared_memory_type", "local_preload_libraries", "log_filename",
 }
 
 // valuesQuery returns the value of each of the given settings, whether it is from the command line, and whether the files differ.
@@ -184,8 +185,17 @@ func hostMemory() (m readiness.Memory) {
 
 // checkLibraries looks for the libraries that a login and a standby load. dir is local.LibraryDirectory.
 func (c *pass) checkLibraries(dir string) {
-	const name = "session_preload_libraries"
-	c.cannotStart(pgconf.CheckLibraries(name, c.values.Configured[name], dir), "install that library on "+c.server.Name+", or correct the setting")
+	plugins := dir
+	if dir != "" {
+		plugins = filepath.Join(dir, "plugins")
+	}
+	for _, l := range []struct{ setting, dir string }{{"session_preload_libraries", dir}, {"local_preload_libraries", plugins}} {
+		if err := pgconf.CheckLibraries(l.setting, c.values.Configured[l.setting], l.dir); err != nil { // A promotion's reload applies them too.
+			c.add(partServer, cluster.Defect{
+				Blocks: cluster.CanStart | cluster.CanLead, Text: err.Error(), Advice: "install that library on " + c.server.Name + ", or correct the setting",
+			})
+		}
+	}
 	if _, missing := pgconf.FindLibrary(dir, readiness.ReceiverLibrary); missing && !c.server.OnDRBD {
 		c.add(partServer, cluster.Defect{
 			Blocks: cluster.CanFollow, Text: fmt.Sprintf("the library %s is not in %s", readiness.ReceiverLibrary, dir), Advice: "reinstall PostgreSQL's server package on " + c.server.Name,

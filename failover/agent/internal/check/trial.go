@@ -98,7 +98,9 @@ func (c *pass) checkTrial(ctx context.Context, libraries string) error {
 		return nil
 	}
 	t.inputs = ""
-	err = c.trialStart(ctx, host, settings)
+	if err = c.trialStart(ctx, host, settings); err != nil && strings.Contains(err.Error(), "checksum in control file") {
+		err = c.trialStart(ctx, host, settings) // The server was writing pg_control during the copy.
+	}
 	switch _, refused := errors.AsType[*refusedError](err); {
 	case ctx.Err() != nil:
 		return ctx.Err()
