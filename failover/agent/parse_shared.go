@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -34,8 +33,5 @@ func (a *Agent) ParseShared(ctx context.Context, doc *cluster.Shared) error {
 	if _, err = a.server.ConfiguredValue(ctx, []string{"-D", dir}, "port"); err == nil {
 		return nil
 	}
-	return errors.New(strings.ReplaceAll(skippedFile.ReplaceAllString(err.Error(), ""), dir+"/", ""))
+	return errors.New(strings.ReplaceAll(err.Error(), dir+"/", ""))
 }
-
-// skippedFile matches the harmless message about the other file that the temporary directory lacks.
-var skippedFile = regexp.MustCompile(`LOG: +skipping missing configuration file "[^"]*"; `)

@@ -71,6 +71,12 @@ func TestHiddenDamage(t *testing.T) {
 		{set("work_mem = 'much'"), "work_mem", cluster.AllAbilities},
 		{set("shared_preload_libraries = 'absent'"), "correct shared_preload_libraries", cluster.CanStart},
 		{set(`session_preload_libraries = '"auto_explain,plpgsql"'`), "names auto_explain,plpgsql", cluster.CanStart | cluster.CanLead},
+		{func() func() {
+			return edit("pg_hba.conf", func(old string) string { return old + "host all @admins.txt all trust\n" })
+		}, "admins.txt", cluster.CanStart},
+		{func() func() {
+			return edit("pg_hba.conf", func(old string) string { return old + "host all all all ldap ldapbindpasswd=two words\n" })
+		}, "not in name=value format; correct", cluster.CanStart},
 		{set("local_preload_libraries = absent"), "local_preload_libraries names absent", cluster.CanStart | cluster.CanLead},
 		{set("logging_collector = on\nlog_filename = '%Y/server.log'"), "log_filename names the directory %Y", cluster.CanStart},
 		{set(`unix_socket_directories = '"` + filepath.Dir(h1.cfg.DataDirectory) + `,/tmp"'`), "unix_socket_directories would lack", cluster.CanStart},

@@ -186,3 +186,23 @@ func TestStepFailsTwice(t *testing.T) {
 	}
 	h2.wait("no error after the repair", func(l *cluster.Local) bool { return l.Detached && l.Failing == "" })
 }
+
+// TestTrialUsesOptionsOfPgCtl edits the file of a Debian cluster that only a start reads.
+func TestTrialUsesOptionsOfPgCtl(t *testing.T) {
+	h1 := newWorld(t, pgtest.Options{}, "none").hosts["h1"]
+	h1.cfg.ConfigFile = filepath.Join(h1.cfg.DataDirectory, "postgresql.conf")
+	h1.run()
+	h1.waitLayoutSaved()
+	for options, want := range map[string]string{
+		"-c -o --work_mem=5MB":      "",
+		"-o --log_conections=on":    "log_conections",
+		`-o "-c log_statement=all"`: "pg_ctl.conf",
+	} {
+		if err := os.WriteFile(filepath.Join(h1.cfg.DataDirectory, "pg_ctl.conf"), []byte("pg_ctl_options = '"+options+"'\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := h1.agent.CheckRestart(t.Context()); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("with %s, CheckRestart = %v, want %q", options, err, want)
+		}
+	}
+}

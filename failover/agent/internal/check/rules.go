@@ -3,7 +3,6 @@ package check
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"path/filepath"
 	"reflect"
@@ -24,6 +23,12 @@ import (
 const rulesQuery = `SELECT json_build_object('rules', (SELECT json_agg(r) FROM pg_hba_file_rules r),
 	'file', current_setting('hba_file'), 'ident', current_setting('ident_file'), 'loaded', extract(epoch FROM pg_conf_load_time()))`
 
+// hbaErrorColumns adds the path of the HBA file and its first error to local.InvalidLineQuery. It cuts the errors that can
+// quote a part of a password. The view does not translate them.
+const hbaErrorColumns = `, current_setting('hba_file'), (SELECT regexp_replace(coalesce(error, 'see pg_hba_file_rules'),
+	'^(authentication option not in name=value format|unrecognized authentication option name|invalid connection type|could not parse \w+ \w+).*', '\1')
+	FROM pg_hba_file_rules WHERE type IS NULL LIMIT 1)`
+
 // loadedRules describes the HBA rules that are in effect.
 type loadedRules struct {
 	at    float64
@@ -41,11 +46,11 @@ func (c *pass) checkRules(ctx context.Context, conn query.Conn) error {
 	if file != "" && !c.checkAccess(file, unix.R_OK, cluster.CanStart) {
 		return nil
 	}
-	invalid, err := query.Row(ctx, conn, local.InvalidLineQuery)
+	invalid, err := query.Row(ctx, conn, local.InvalidLineQuery+hbaErrorColumns)
 	if err != nil {
 		return err
 	} else if invalid[0] != "" {
-		c.cannotStart(errors.New("the server's HBA file has an error in "+invalid[0]+"; see pg_hba_file_rules"), "correct that file on "+c.server.Name)
+		c.cannotStart(fmt.Errorf("the server's HBA file %s has an error in %s: %s", invalid[1], invalid[0], invalid[2]), "correct that file on "+c.server.Name)
 		return nil
 	}
 	var hba struct {

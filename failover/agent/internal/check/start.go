@@ -129,6 +129,13 @@ func (c *pass) readValues(ctx context.Context, conn query.Conn) (valid bool, err
 		c.cannotStart(err, "correct that file on "+c.server.Name)
 		return false, nil
 	}
+	if len(host.Control) > 0 && !c.deps.StartCommand {
+		const invalidArguments = 1 // exit status of pg_ctl status
+		_, err := c.deps.Server.Command(ctx, "pg_ctl", append([]string{"status", "-D", c.deps.Server.DataDir()}, host.Control...)...).Output()
+		if exit, failed := errors.AsType[*exec.ExitError](err); failed && exit.ExitCode() == invalidArguments {
+			c.cannotStart(fmt.Errorf("pg_ctl refuses the options in pg_ctl.conf: %w", local.CommandError(err)), "correct that file on "+c.server.Name)
+		}
+	}
 	// The agent cannot see the options that a start command or pg_ctl adds, and assumes that they stay as they are.
 	hiddenOptions := c.deps.StartCommand || len(host.Control) > 0
 	ask := map[string]bool{"shared_preload_libraries": true} // Each question costs a process, and any one judges all files.
@@ -198,7 +205,7 @@ func (c *pass) checkLibraries(dir string) {
 	}
 	if _, missing := pgconf.FindLibrary(dir, readiness.ReceiverLibrary); missing && !c.server.OnDRBD {
 		c.add(partServer, cluster.Defect{
-			Blocks: cluster.CanFollow, Text: fmt.Sprintf("the library %s is not in %s", readiness.ReceiverLibrary, dir), Advice: "reinstall PostgreSQL's server package on " + c.server.Name,
+			Blocks: cluster.CanFollow, Text: fmt.Sprintf("the library %s in %s is missing or unreadable", readiness.ReceiverLibrary, dir), Advice: "reinstall PostgreSQL's server package on " + c.server.Name,
 		})
 	}
 }

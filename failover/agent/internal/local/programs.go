@@ -196,13 +196,16 @@ func (s *Server) ConfiguredValue(ctx context.Context, options []string, name str
 	}
 	out, err := s.PostgresCommand(ctx, args...).Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		return "", fmt.Errorf("read the server's configuration: %s", run.LastLines(logPrefix.ReplaceAllString(string(exit.Stderr), "$1"), 3))
+		return "", fmt.Errorf("read the server's configuration: %s", run.LastLines(logPrefix.ReplaceAllString(skippedFile.ReplaceAllString(string(exit.Stderr), ""), "$1"), 3))
 	}
 	if err != nil {
 		return "", fmt.Errorf("read the server's configuration: %w", err)
 	}
 	return strings.TrimSpace(string(out)), nil
 }
+
+// skippedFile matches the harmless message about an optional file that is absent.
+var skippedFile = regexp.MustCompile(`(?m)^.*LOG: +skipping missing configuration file .*$`)
 
 // logPrefix matches the prefix of a server log line, such as the timestamp. It is removed so that repeated
 // attempts produce the same error text.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -39,12 +40,20 @@ func (s *Server) Startup() (Startup, error) {
 	return Startup{Environment: ownEnvironment()}, nil
 }
 
-// NextStartup is like Startup, but also has what agent.start_command or the options of pg_ctl add. It assumes that they
-// will add the same as for the running server.
+// passedOption matches an option of pg_ctl whose value is an option of the server.
+var passedOption = regexp.MustCompile(`(?:^| )(?:-o ?|--options[= ])(\S+)`)
+
+// NextStartup is like Startup, but also has the options that pg_ctl passes on. With agent.start_command, it assumes that
+// the next start is like that of the running server.
 func (s *Server) NextStartup() (Startup, error) {
 	host, err := s.Startup()
 	unknown := !isDebianCluster(s.ConfigFile()) && s.Layout().Startup == nil
-	if err != nil || s.cfg.StartCommand == "" && len(host.Control) == 0 && !unknown {
+	if err != nil || s.cfg.StartCommand == "" && !unknown {
+		var passed []string
+		for _, m := range passedOption.FindAllStringSubmatch(strings.Join(host.Control, " "), -1) {
+			passed = append(passed, strings.ReplaceAll(m[1], `"`, "")) // pg_ctl passes it through a shell.
+		}
+		host.Options = append(passed, host.Options...)
 		return host, err
 	}
 	pid, _ := datadir.Postmaster(s.DataDir()) // Without a process, ReadStartup returns nil.
