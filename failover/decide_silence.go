@@ -6,9 +6,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// silentFor returns the longest time for which any voter's probes of a backend have had no response. The
-// history of failovers counts that time as time without writes. The result is 0 while the State's format
-// level is below Release020, because older members cannot decode Command.Silent.
+// silentFor returns the longest time for which any voter's probes of a backend have had no response, or its
+// blockage if that is longer. The history of failovers counts that time as time without writes. The result is 0 while
+// the State's format level is below Release020, because older members cannot decode Command.Silent.
 func (p *pass) silentFor(b *cluster.Backend) time.Duration {
 	if p.state.Format < cluster.Release020 {
 		return 0
@@ -17,5 +17,19 @@ func (p *pass) silentFor(b *cluster.Backend) time.Duration {
 	for _, l := range p.evidence(b, p.memberProbes(b)).views {
 		silent = max(silent, l.unanswered)
 	}
-	return silent.Round(time.Millisecond)
+	return max(silent, p.blockedFor(b)).Round(time.Millisecond)
+}
+
+// blockedFor returns how long the blockage that removes the primary b has kept new clients from working, or 0. It leaves
+// out the part that an outage in the history covers.
+func (p *pass) blockedFor(b *cluster.Backend) (blocked time.Duration) {
+	if why := p.whyBlockedPrimary(b); why != nil {
+		for _, member := range why.Members {
+			blocked = max(blocked, p.in.Reports[member].BlockageToServer(b).For)
+		}
+	}
+	if ended, ok := p.state.LastOutageEnd(p.in.Now); ok {
+		blocked = min(blocked, p.in.Now.Sub(ended))
+	}
+	return blocked
 }

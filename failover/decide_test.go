@@ -18,7 +18,7 @@ import (
 
 var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// TestDecide runs the scripts in testdata. Each script has its own cluster state and clock, and uses three
+// TestDecide runs the scripts in testdata. Each script has its own cluster state and clock, and uses four
 // directives:
 //
 //	state [primary=NAME|former=NAME] [timeline=N] [agents]
@@ -31,6 +31,8 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 //	    It has led for MS milliseconds.
 //	    With pair, only m1 and m2 are voters, and with five, m4 and m5 are too. other-site and standbys=N complete
 //	    synchronous. With configure, the leader adopts the virtual IPs in the reports. tolerance=SECONDS stays in effect.
+//	interruption
+//	    Prints the time without writes that the history has for the current change of the primary.
 //
 // After each decide, a second call with the same reports must produce no command.
 //
@@ -75,6 +77,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		return s.operator(t, d)
 	case "decide":
 		return s.decide(t, d)
+	case "interruption":
+		return s.now.Sub(s.state.Interruption.Since).Round(time.Second).String()
 	}
 	t.Fatalf("%s: unknown command %s", d.Pos, d.Cmd)
 	return ""
