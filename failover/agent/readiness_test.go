@@ -75,7 +75,7 @@ func TestHiddenDamage(t *testing.T) {
 			return edit("pg_hba.conf", func(old string) string { return old + "host all @admins.txt all trust\n" })
 		}, "admins.txt", cluster.CanStart},
 		{func() func() {
-			return edit("pg_hba.conf", func(old string) string { return old + "host all all all ldap ldapbindpasswd=two words\n" })
+			return edit("pg_hba.conf", func(old string) string { return old + "host all all all md5 secret\n" })
 		}, "not in name=value format; correct", cluster.CanStart},
 		{set("local_preload_libraries = absent"), "local_preload_libraries names absent", cluster.CanStart | cluster.CanLead},
 		{set("logging_collector = on\nlog_filename = '%Y/server.log'"), "log_filename names the directory %Y", cluster.CanStart},
