@@ -152,3 +152,39 @@ func (in *Input) newBlockage() bool {
 	}
 	return false
 }
+
+// blockedFor returns how long the blockage that removes the primary b has kept new clients from working, or 0. It leaves
+// out the part that an outage in the history covers.
+func (p *pass) blockedFor(b *cluster.Backend) (blocked time.Duration) {
+	if why := p.whyBlockedPrimary(b); why != nil {
+		for _, member := range why.Members {
+			blocked = max(blocked, p.in.Reports[member].BlockageToServer(b).For)
+		}
+	}
+	if ended, ok := p.state.LastOutageEnd(p.in.Now); ok {
+		blocked = min(blocked, p.in.Now.Sub(ended))
+	}
+	return blocked
+}
+
+// recentBlockage returns how long a majority has had a blockage to the host of the primary or of a virtual IP for writes,
+// or 0. An outage has begun then, even if small write probes have succeeded since. A much older blockage explains nothing.
+func (p *pass) recentBlockage() (longest time.Duration) {
+	var hosts []string
+	if b := p.state.Backend(p.state.LastPrimary()); b != nil {
+		hosts = append(hosts, b.Agent)
+	}
+	for _, a := range p.writeAddresses() {
+		hosts = append(hosts, a.Holder)
+	}
+	for _, host := range hosts {
+		cut := p.availableVoters(func(_ string, r cluster.Report) bool {
+			b := r.BlockageToMember(host)
+			return b.Lasted(0) && b.For < 3*p.in.timers().Blocked()
+		})
+		if len(cut) >= p.majority() {
+			longest = max(longest, p.in.Reports[cut[0]].BlockageToMember(host).For)
+		}
+	}
+	return longest
+}

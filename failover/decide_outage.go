@@ -65,7 +65,8 @@ func updateOutage(p *pass) {
 }
 
 func (p *pass) proposeOutage(g writeGap) {
-	p.propose(cluster.Command{Kind: cluster.KindOutage, Silent: p.in.Now.Sub(g.worked).Round(time.Millisecond), Cause: g.cause, SQLState: g.sqlState})
+	silent := max(p.in.Now.Sub(g.worked), p.recentBlockage())
+	p.propose(cluster.Command{Kind: cluster.KindOutage, Silent: silent.Round(time.Millisecond), Cause: g.cause, SQLState: g.sqlState})
 }
 
 // writeStatus checks every path through which clients write. The paths are the virtual IPs for writes, or the

@@ -19,17 +19,3 @@ func (p *pass) silentFor(b *cluster.Backend) time.Duration {
 	}
 	return max(silent, p.blockedFor(b)).Round(time.Millisecond)
 }
-
-// blockedFor returns how long the blockage that removes the primary b has kept new clients from working, or 0. It leaves
-// out the part that an outage in the history covers.
-func (p *pass) blockedFor(b *cluster.Backend) (blocked time.Duration) {
-	if why := p.whyBlockedPrimary(b); why != nil {
-		for _, member := range why.Members {
-			blocked = max(blocked, p.in.Reports[member].BlockageToServer(b).For)
-		}
-	}
-	if ended, ok := p.state.LastOutageEnd(p.in.Now); ok {
-		blocked = min(blocked, p.in.Now.Sub(ended))
-	}
-	return blocked
-}
