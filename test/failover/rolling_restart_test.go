@@ -192,11 +192,11 @@ func TestRestartThreeServers(tt *testing.T) {
 	t.restart(false, "make the change on every server")
 	undo()
 	undo = t.edit("ssl = on\nssl_cert_file = 'missing.crt'", h3)
-	t.restart(false, "read ssl_cert_file")
+	t.restart(false, "could not load server certificate file")
 	undo()
 
 	// The checks do not find this error, so the standby fails to start.
-	undo = t.edit("unix_socket_group = 'missing'", h3)
+	undo = t.edit("logging_collector = on\nlog_filename = '.'", h3)
 	t.restart(false, "step 2 of 3 failed")
 	undo()
 	first, err := h2.Query(t.Context(), "SELECT pg_postmaster_start_time()::text")

@@ -166,7 +166,8 @@ func (c *pass) trialStart(ctx context.Context, host local.Startup, settings map[
 	if err := asOwner(func() (err error) { scratch, err = c.createScratch(); return err }); err != nil {
 		return fmt.Errorf("prepare a trial start: %w", err)
 	}
-	args := []string{"-D", scratch, "-c", "config_file=" + cmp.Or(s.ConfigFile(), filepath.Join(data, "postgresql.conf"))}
+	// An error in the host's options is logged before the overrides apply.
+	args := []string{"-D", scratch, "-c", "log_line_prefix=", "-c", "lc_messages=C", "-c", "config_file=" + cmp.Or(s.ConfigFile(), filepath.Join(data, "postgresql.conf"))}
 	for name, path := range pgconf.TLSFiles(settings, data) {
 		if !filepath.IsAbs(settings[name]) { // A copy could differ in its owner, and the message should name the real file.
 			args = append(args, "-c", name+"="+path)
