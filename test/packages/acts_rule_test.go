@@ -68,6 +68,10 @@ func (s *stage) playHarmless(all []act, host string) {
 	for _, do := range undo[false] {
 		do()
 	}
+	if slices.ContainsFunc(all, func(a act) bool { return a.lasting }) {
+		s.awaitHealthy("the cluster is healthy without " + s.round.String())
+		s.sh(host, "pgproxy restart --yes "+host)
+	}
 }
 
 // playHarmful applies the rule to an act, and describes which of its branches was taken.

@@ -64,6 +64,8 @@ func (s *stage) setUp() {
 	h1 := s.hosts["h1"]
 	h1.server()
 	h1.sql("postgres", "CREATE ROLE root SUPERUSER LOGIN; CREATE ROLE nobody LOGIN; CREATE DATABASE rescue; ALTER SYSTEM SET log_checkpoints = off")
+	// One act needs a logical slot. The absent file must add no line to the logs.
+	s.sh("h1", `printf '%s\n' "wal_level = logical" "include_if_exists 'local.conf'" >>$CONF/postgresql.conf`)
 	s.initAndJoin(founding{options: "--synchronous"})
 	s.awaitHealthy("the new cluster is healthy")
 	s.t.Logf("the cluster was set up in %v", time.Since(began).Round(time.Second))

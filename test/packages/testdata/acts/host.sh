@@ -9,6 +9,8 @@ cd /
 
 # undo prints a command. The test runs these commands in reverse order, whether or not advice has repaired the act.
 undo() { printf 'undo: %s\n' "$*"; }
+# finally prints a command that runs after those of undo.
+finally() { printf 'finally: %s\n' "$*"; }
 
 # own_disks runs before the boot, and gives the directories that acts fill a file system of their own.
 own_disks() {
@@ -36,6 +38,7 @@ keep_role() {
 		CASE WHEN rolreplication THEN 'REPLICATION' END, rolpassword) FROM pg_authid WHERE rolname = '$1'")"
 }
 alter_role() { keep_role "$1" && sql "ALTER ROLE $1 $2"; }
+set_for() { change "ALTER ROLE $1 SET $2 = $3" "ALTER ROLE $1 RESET $2"; }
 keep_grants() { undo "pgproxy setup-sql --replication repl | $BIN/psql -Xq -v ON_ERROR_STOP=1 -d postgres"; }
 drop_role() { keep_role "$1" && keep_grants && DATABASE=postgres sql "DROP OWNED BY $1; DROP ROLE $1"; }
 
@@ -44,7 +47,7 @@ postmaster() { head -n 1 $DATA/postmaster.pid; }
 server_log() { cat "/proc/$(postmaster)/fd/2"; }
 hang_up() { kill -HUP "$(postmaster)"; }
 # reload makes the server read its files, now and when all of the act has been undone.
-reload() { hang_up && echo 'finally: hang_up'; }
+reload() { hang_up && finally hang_up; }
 
 # keep restores the contents, the owner and the mode of files.
 keep() {
@@ -61,6 +64,17 @@ append() { keep "$1" && printf '%s\n' "$2" >>"$1"; }
 prepend() { keep "$1" && sed -i "1i $2" "$1"; }
 replace() { keep "$1" && sed -i "$2" "$1"; }
 create() { undo "rm -f $1" && echo "${2:-}" >"$1"; }
+create_directory() { undo "rm -r $2" && install -d -m "$1" "$2"; }
+
+# set_attributes does the work of chattr, which the clean Debian lacks. The ioctl is FS_IOC_SETFLAGS.
+# shellcheck disable=SC2016 # These are Perl's variables.
+set_attributes() { perl -e 'open(F, $ARGV[1]) && ioctl(F, 0x40086602, $flags = pack("l!", $ARGV[0])) or die "$ARGV[1]: $!\n"' "$@"; }
+# make_immutable also provides a chattr that can only remove attributes, for the advice.
+make_immutable() {
+	create /usr/local/bin/chattr "$(printf '%s\n' '#!/bin/sh' '. /root/host.sh' "[ \"\$*\" = '-ia $1' ] && set_attributes 0 $1")"
+	chmod 755 /usr/local/bin/chattr
+	undo "set_attributes 0 $1" && set_attributes 16 "$1"
+}
 
 # remove renames a file within its file system, so that even a socket or a running program can return.
 remove() { undo "test -e $1 || mv ${1%/*}/.removed-${1##*/} $1; rm -rf ${1%/*}/.removed-${1##*/}" && mv "$1" "${1%/*}/.removed-${1##*/}"; }
@@ -85,6 +99,12 @@ new_certificate() {
 	shift 2
 	openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj "/CN=$(hostname)" -days 365 -out "$certificate" -keyout /root/new.key "$@" 2>/dev/null
 	cat /root/new.key >"$key"
+}
+
+# security_level sets OpenSSL's security level for all programs of the host.
+security_level() {
+	replace /etc/ssl/openssl.cnf 's/^\[openssl_init\]/&\nssl_conf = ssl/'
+	printf '[ssl]\nsystem_default = hardened\n[hardened]\nCipherString = DEFAULT:@SECLEVEL=%s\n' "$1" >>/etc/ssl/openssl.cnf
 }
 
 # fill leaves only the given number of kilobytes on the file system of a directory, and use_inodes that of inodes.
