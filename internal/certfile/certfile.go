@@ -54,7 +54,7 @@ func (e *Expiry) Soon(path string, now time.Time) string {
 		*e = Expiry{path: path}
 	}
 	// Read errors are reported by the code that loads the certificate.
-	text, _ := inputlimit.ReadFile(path, inputlimit.MaxFile)
+	text, _ := ReadPEM(path)
 	if chain := parseChain(text); chain != nil {
 		e.last = chain
 	}
@@ -84,6 +84,13 @@ func parseChain(text []byte) (chain []*x509.Certificate) {
 	return chain
 }
 
+// ReadPEM reads a PEM file without the byte order marks that Windows tools write. OpenSSL skips such a mark, so
+// PostgreSQL accepts the file, but package pem would skip the block that follows.
+func ReadPEM(path string) ([]byte, error) {
+	text, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
+	return bytes.ReplaceAll(text, []byte("\ufeff"), nil), err
+}
+
 // parseAll returns the valid certificates in a PEM file.
 func parseAll(text []byte) (all []*x509.Certificate) {
 	for block, text := pem.Decode(text); block != nil; block, text = pem.Decode(text) {
@@ -97,7 +104,7 @@ func parseAll(text []byte) (all []*x509.Certificate) {
 // LastRootExpires describes the last root CA in a file, if all of them are about to expire. Otherwise it returns "",
 // also for a file that it cannot read. It is for files that another program uses, so that the CAs in use are unknown.
 func LastRootExpires(path string, now time.Time) string {
-	text, _ := inputlimit.ReadFile(path, inputlimit.MaxFile)
+	text, _ := ReadPEM(path)
 	var roots [][]*x509.Certificate
 	for _, c := range parseAll(text) {
 		if bytes.Equal(c.RawSubject, c.RawIssuer) {
@@ -112,7 +119,7 @@ func LastRootExpires(path string, now time.Time) string {
 
 // LoadPool reads a PEM file of CA certificates.
 func LoadPool(path string) (*x509.CertPool, error) {
-	pem, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
+	pem, err := ReadPEM(path)
 	if err != nil {
 		return nil, err
 	}
@@ -125,11 +132,11 @@ func LoadPool(path string) (*x509.CertPool, error) {
 
 // LoadKeyPair is like tls.LoadX509KeyPair, but limits the size of the files.
 func LoadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
-	cert, err := inputlimit.ReadFile(certFile, inputlimit.MaxFile)
+	cert, err := ReadPEM(certFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	key, err := inputlimit.ReadFile(keyFile, inputlimit.MaxFile)
+	key, err := ReadPEM(keyFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}

@@ -6,11 +6,14 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
+	"errors"
 	"math/big"
 	"os"
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
 // TestExpires checks that the warning period is a week for a one-year certificate, and shorter for a ten-day
@@ -42,5 +45,21 @@ func TestExpires(t *testing.T) {
 		if new(Expiry).Soon(path, begin) != "" {
 			t.Errorf("%q expires", path)
 		}
+	}
+}
+
+func TestByteOrderMark(t *testing.T) {
+	cert, key := fake.NewAuthority(t).Files("h1")
+	for _, path := range []string{cert, key} {
+		text, err := os.ReadFile(path)
+		if err = errors.Join(err, os.WriteFile(path, append([]byte("\ufeff"), text...), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := LoadKeyPair(cert, key); err != nil {
+		t.Errorf("LoadKeyPair = %v, want no error", err)
+	}
+	if _, err := LoadPool(cert); err != nil {
+		t.Errorf("LoadPool = %v, want no error", err)
 	}
 }

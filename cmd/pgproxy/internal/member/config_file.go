@@ -234,7 +234,7 @@ func checkAuthorities(f *configs.File, path, file string) {
 	if file == "" {
 		return
 	}
-	pem, err := inputlimit.ReadFile(file, inputlimit.MaxFile)
+	pem, err := certfile.ReadPEM(file)
 	if err != nil {
 		f.AddFault(path, "%v", err)
 		return

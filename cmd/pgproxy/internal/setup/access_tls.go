@@ -5,8 +5,8 @@ import (
 	"encoding/pem"
 	"fmt"
 	"net/netip"
-	"os"
 
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
@@ -53,7 +53,7 @@ func (a *access) tlsNotes() (notes []string) {
 func uncoveredNotes(reader Owner, path string, vips []string) (notes []string) {
 	var data []byte
 	_ = reader.As(func() (err error) { // The check of the configuration reports a file that cannot be used.
-		data, err = os.ReadFile(path)
+		data, err = certfile.ReadPEM(path)
 		return err
 	})
 	block, rest := pem.Decode(data)
