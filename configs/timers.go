@@ -44,10 +44,20 @@ func (v validator) tolerance() {
 	}
 }
 
-// maxLoss warns if the probes are so rare that an idle primary seems to have more commits than failover.max_loss allows.
+// maxLoss warns if the probes are so rare, or the lease is so long, that an idle primary can seem to have more commits
+// than failover.max_loss allows.
 func (v validator) maxLoss() {
-	limit, interval := time.Duration(v.Failover.MaxLoss), v.Health.Interval
-	if least := interval + 3*timing.MarksInterval; limit > 0 && limit < least && interval > timing.MarksInterval && v.Failover.Mode == failover.ModeManaged {
-		v.warning("health.interval", "the time between two probes counts toward failover.max_loss, and could block a failover; set that key to at least %v", least)
+	limit := time.Duration(v.Failover.MaxLoss)
+	if limit == 0 || v.Failover.Mode != failover.ModeManaged {
+		return
+	}
+	check := func(key, what string, d time.Duration) {
+		if least := d + 3*timing.MarksInterval; limit < least && d > timing.MarksInterval {
+			v.warning(key, "%s counts toward failover.max_loss, and could block a failover; set that key to at least %v", what, least)
+		}
+	}
+	check("health.interval", "the time between two probes", v.Health.Interval)
+	if v.Watchdog != nil {
+		check("watchdog.lease", "the lease", v.Watchdog.Lease)
 	}
 }

@@ -44,6 +44,15 @@ func TestMaxLoss(t *testing.T) {
 	}
 }
 
+func TestLongLeaseAndMaxLoss(t *testing.T) {
+	for limit, want := range map[string]int{"1m": 1, "69s": 0, "unlimited": 0} {
+		f := Parse("f", []byte("backends: [{name: h1, address: '10.0.0.1:5432'}]\nwatchdog: {lease: 1m}\nfailover: {max_loss: "+limit+"}\n"))
+		if got := strings.Count(f.Warnings.Error(), "set that key to at least 1m9s"); got != want {
+			t.Errorf("max_loss: %s has the warnings %v, want %d about the lease", limit, f.Warnings, want)
+		}
+	}
+}
+
 func TestRareProbesAndMaxLoss(t *testing.T) {
 	for limit, want := range map[string]int{"1m": 1, "69s": 0, "unlimited": 0} {
 		f := Parse("f", []byte("backends: [{name: h1, address: '10.0.0.1:5432'}]\nhealth: {interval: 1m}\nfailover: {max_loss: "+limit+"}\n"))

@@ -64,11 +64,11 @@ func (k *CommitClock) Next(s *State, reports Reports, flushed map[string]LSN, no
 			next.Batches = append(slices.Clip(next.Batches), k.newBatches(&next, o)...)
 		}
 		next = *next.upTo(o.LSN) // A crash loses the WAL that was not flushed.
-		next.Ended, next.Seen, next.Until = o.Run.Ended, max(next.Seen, o.At.Add(-o.ProbeDuration).Sub(k.zero)), now.Sub(k.zero)
+		next.Ended, next.Seen = o.Run.Ended, max(next.Seen, o.At.Add(-o.ProbeDuration).Sub(k.zero))
+		next.Until = max(next.Until, reports.lastReportedReady(primary).Sub(k.zero))
 		k.quiet, k.ended, k.origin = next.Seen, next.Ended, o.Run.Origin
-	} else {
-		next.Until = max(next.Until, next.Seen, reports.lastWrite().Sub(k.zero))
 	}
+	next.Until = max(next.Until, next.Seen, reports.lastWrite().Sub(k.zero))
 	var positions []LSN
 	for i := range s.Backends {
 		if b := &s.Backends[i]; b != primary && b.Agent != "" {
@@ -98,6 +98,17 @@ func (k *CommitClock) newBatches(c *Commits, o Observation) []Batch {
 		return []Batch{{End: o.LSN, Since: c.Seen}}
 	}
 	return []Batch{{End: max(started, c.End()), Since: c.Seen}, {End: o.LSN, Since: k.down}}
+}
+
+// lastReportedReady returns the time of the newest report in which b is ready. MayLack adds the lease that follows it.
+func (all Reports) lastReportedReady(b *Backend) (last time.Time) {
+	for _, r := range all {
+		ready := slices.ContainsFunc(r.Probes, func(p ProbeResult) bool { return p.Backend == b.Name && p.Ready })
+		if ready && r.At.After(last) {
+			last = r.At
+		}
+	}
+	return last
 }
 
 // lastWrite returns when a write through any member has last succeeded, or the zero time.

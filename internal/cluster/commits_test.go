@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -24,10 +25,13 @@ type recorder struct {
 	origin  LSN  // the end of the WAL at the primary's start
 	blind   bool // the probes fail
 	writes  int  // number of Raft log entries
+
+	lease       time.Duration
+	silentSince time.Time // the time of the member's last report; zero while it reports
 }
 
 func newRecorder(t *testing.T) *recorder {
-	r := &recorder{t: t, now: time.Unix(1e9, 0), lsn: 100, ended: 1, flushed: 100, state: State{
+	r := &recorder{t: t, now: time.Unix(1e9, 0), lsn: 100, ended: 1, flushed: 100, lease: time.Second, state: State{
 		Epoch: 1, Format: Format, Primary: "h1", Timeline: 1, SystemID: 7, MaxLoss: time.Minute, Marks: Marks{Lease: time.Second},
 		Backends:     []Backend{{Name: "h1", Agent: "h1", Status: StatusUp, Role: RolePrimary}, {Name: "h2", Agent: "h2", Status: StatusUp}},
 		PrimaryTerms: []PrimaryTerm{{Timeline: 1, Backend: "h1"}},
@@ -61,8 +65,8 @@ func (r *recorder) pass(d time.Duration) {
 		r.now = r.now.Add(timing.MarksInterval)
 		probe := ProbeResult{Backend: "h1", Ready: !r.blind, Role: RolePrimary, SystemID: 7, Timeline: 1, LSN: r.lsn, PostmasterAt: time.Unix(int64(r.origin), 0), Run: Run{Ended: r.ended, Origin: r.origin + OriginMargin}}
 		local := &Local{Backend: "h1", Server: ServerPrimary, Timeline: 1, End: r.lsn, Quiet: r.quiet}
-		reports := Reports{"h1": {At: r.now, Report: Report{Probes: []ProbeResult{probe}, Local: local, Outcome: r.outcome}}}
-		marks := Marks{Lease: time.Second, Flushed: map[string]LSN{"h2": r.flushed}}
+		reports := Reports{"h1": {At: cmp.Or(r.silentSince, r.now), Report: Report{Probes: []ProbeResult{probe}, Local: local, Outcome: r.outcome}}}
+		marks := Marks{Lease: r.lease, Flushed: map[string]LSN{"h2": r.flushed}}
 		if marks.Commits = r.clock.Next(&r.state, reports, marks.Flushed, r.now); !marks.Equal(r.state.Marks) {
 			r.writes++
 			r.apply(Command{Kind: KindMarks, Marks: &marks})
@@ -93,6 +97,19 @@ func TestQuietPrimaryBlocksNoFailover(t *testing.T) {
 	r.quiet = []Stretch{{From: r.flushed, To: r.lsn}}
 	r.pass(timing.MarksInterval)
 	r.expect("after the agent has found that the commit was autovacuum's", 0, 0)
+}
+
+// TestLeaseCountsOnce loses the primary's host, whose last report stays with the leader for the length of its lease.
+func TestLeaseCountsOnce(t *testing.T) {
+	r := newRecorder(t)
+	r.lease = 40 * time.Second
+	r.commit()
+	r.pass(timing.MarksInterval)
+	r.silentSince = r.now
+	r.pass(r.lease)
+	r.expect("a standby that lacks the last commit", r.lease, r.lease+10*time.Second)
+	r.flushed = r.lsn
+	r.expect("a standby that has it", 0, 0)
 }
 
 func TestWritesWithoutProbesCount(t *testing.T) {
