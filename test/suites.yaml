@@ -344,7 +344,7 @@ suites:
   - name: automation
     about: pgproxy form on booted hosts, by hand, with Ansible and with cloud-init
     stage: release
-    takes: 7m
+    takes: 4m
     needs: build packages-deps automation-deps
     folders: $setup deploy/ansible/...
     steps:
@@ -402,7 +402,7 @@ suites:
   - name: short-chaos
     about: a few rounds of random faults, of drawn installations and of partial failures
     stage: release
-    takes: 3m
+    takes: 2m
     needs: build deps-failover
     folders: $decisions $members $agent
     uses: $chaos
@@ -481,7 +481,7 @@ suites:
   - name: versions
     about: the agent and failovers on PostgreSQL 13 or 18
     stage: change
-    takes: 10m
+    takes: 7m
     needs: deps-test deps-failover postgresql-13 postgresql-18
     folders: $programs
     uses: $version_tests
@@ -557,7 +557,7 @@ suites:
   - name: major
     about: major upgrades from PostgreSQL 13, 15 and 17 under systemd, with pgbench, psycopg and JDBC
     stage: change
-    takes: 13m
+    takes: 15m
     needs: build major-deps
     folders: $major
     steps:
