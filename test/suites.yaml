@@ -285,7 +285,7 @@ suites:
     about: common and rare failures on three hosts
     stage: release
     takes: 9m
-    needs: build deps-failover
+    needs: build deps-test deps-failover
     folders: $decisions $members $agent
     steps:
       - test: test/failover
