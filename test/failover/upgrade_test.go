@@ -54,9 +54,8 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 		} else {
 			replace(ctx, t, h, func() {})
 		}
-		if err := late.Within(ctx, startTimeout, in.AwaitReady); err != nil {
-			late.Fatal(t, fmt.Errorf("%s is replaced: %w", h.Name, err))
-		}
+		// Ask the new member itself, because the others may not have noticed yet that it was stopped.
+		await.Until(t, h.Name+" is replaced and sees a healthy cluster", h.Healthy)
 		if i == 2 {
 			break
 		}
