@@ -5,8 +5,8 @@
 // A break counts if both the health checks of the primary and the WAL receiver have had no response for longer than a
 // tolerated silence. When the same run of that primary responds again, the Keeper ends the old sender and then the receiver.
 //
-// A firewall that forgets the open connections interrupts the health checks only briefly. That counts as a break if the
-// receiver has had no message since they reconnected, although it has lacked WAL for longer than a tolerated silence.
+// A firewall that forgets the open connections interrupts the health checks only briefly. That counts as a break if a
+// receiver from before their reconnection lacks WAL, and gets no message for longer than a tolerated silence.
 package stream
 
 import (
@@ -57,7 +57,8 @@ type Keeper struct {
 	deps    Deps
 	started time.Time // start of the primary that responded last; zero if none has
 	broken  time.Time // when the current break began to count; zero if there is none
-	lacking time.Time // since when the receiver has been silent and lacked WAL after a reconnection; zero if it has not
+	lacking time.Time // since when the receiver has been silent and lacked WAL after a reconnection
+	message string    // the time of its last message before that silence; empty if there is no such silence
 }
 
 // New returns a Keeper.
@@ -96,22 +97,24 @@ func (k *Keeper) check(ctx context.Context) {
 	}
 }
 
-// forgotten reports whether the receiver has had no message since the health checks reconnected, and has lacked WAL for d.
+// forgotten reports whether a receiver from before the health checks reconnected has lacked WAL, and had no message, for d.
+// Its last message can be later than that reconnection, because a firewall may drop only the acknowledgments.
 func (k *Keeper) forgotten(ctx context.Context, o *cluster.Observation, d time.Duration) bool {
-	var rows [][]string
+	var message string
 	if passed := time.Since(o.Reconnected); passed < forgottenFor {
 		ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 		defer cancel()
 		// After an error, the receiver's own timeouts still apply.
-		rows, _ = query.Rows(ctx, k.deps.Conn, "SELECT pid FROM pg_stat_wal_receiver WHERE last_msg_receipt_time < "+ago(passed)+
-			" AND latest_end_lsn < "+sqlquote.Literal(o.LSN.String()))
+		rows, _ := query.Rows(ctx, k.deps.Conn, `SELECT last_msg_receipt_time FROM pg_stat_wal_receiver JOIN pg_stat_activity USING (pid)
+			WHERE backend_start < `+ago(passed)+` AND latest_end_lsn < `+sqlquote.Literal(o.LSN.String()))
+		if len(rows) > 0 {
+			message = rows[0][0]
+		}
 	}
-	if len(rows) == 0 {
-		k.lacking = time.Time{}
-	} else if k.lacking.IsZero() {
-		k.lacking = time.Now()
+	if message != k.message {
+		k.message, k.lacking = message, time.Now()
 	}
-	return len(rows) > 0 && time.Since(k.lacking) > d
+	return message != "" && time.Since(k.lacking) > d
 }
 
 // ago returns the SQL expression for the time d before now, on the server's clock.

@@ -3,6 +3,8 @@ package stream
 import (
 	"context"
 	"log/slog"
+	"strconv"
+	"syscall"
 	"testing"
 	"time"
 
@@ -64,5 +66,49 @@ func TestKeeper(t *testing.T) {
 		k.broken = time.Now()
 		await.Until(t, name+" succeeds", end)
 		await.True(t, name+" has replaced the connection", func() bool { return sender() != before })
+	}
+}
+
+// TestForgotten suspends the WAL sender after it has delivered one more message, as under a firewall that drops only
+// the standby's acknowledgments.
+func TestForgotten(t *testing.T) {
+	ctx, pg := t.Context(), pgtest.StartCluster(t, pgtest.Options{Standbys: 1})
+	own, err := pg.Standbys()[0].Conn(ctx, "postgres", pgtest.Superuser)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer own.Close(ctx)
+	k := New(Deps{Conn: query.Session{PgConn: own.PgConn()}})
+	var sender int
+	deliver := func() {
+		const commit = "SELECT pg_logical_emit_message(true, '', '')::text"
+		written, err := pg.Primary().QueryValue(ctx, "postgres", commit)
+		if err != nil {
+			t.Fatal(err)
+		}
+		await.Until(t, "the standby has the commit", func(ctx context.Context) error {
+			pid, err := pg.Primary().QueryValue(ctx, "postgres", "SELECT pid::text FROM pg_stat_replication WHERE flush_lsn > '"+written+"'")
+			if err == nil {
+				sender, err = strconv.Atoi(pid)
+			}
+			return err
+		})
+	}
+	deliver()
+	o := cluster.Observation{Reconnected: time.Now(), LSN: 1 << 60}
+	const silence = 100 * time.Millisecond
+	for range 2 {
+		k.lacking = time.Now().Add(-time.Hour)
+		if deliver(); k.forgotten(ctx, &o, time.Minute) {
+			t.Fatal("a receiver that gets messages counts as forgotten, want it to stay")
+		}
+	}
+	if err := syscall.Kill(sender, syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = syscall.Kill(sender, syscall.SIGCONT) }() // a suspended process cannot have ended
+	await.True(t, "the silent receiver counts as forgotten", func() bool { return k.forgotten(ctx, &o, silence) })
+	if o.LSN = 1; k.forgotten(ctx, &o, 0) {
+		t.Error("a receiver that lacks no WAL counts as forgotten, want it to stay")
 	}
 }
