@@ -27,7 +27,7 @@ var testKeepalive = keepaliveOptions{idle: 1, interval: 2}
 
 // tested is the state of a connection at the start of its test.
 type tested struct {
-	lost      int
+	info      *unix.TCPInfo
 	keepalive keepaliveOptions
 }
 
@@ -56,7 +56,7 @@ func (w *Watch) EndForgotten(ctx context.Context, peer netip.AddrPort, others it
 	each(func(fd int, local string, info *unix.TCPInfo) {
 		if _, seen := pending[local]; !seen && keepaliveTime(fd) > 0 {
 			// The keepalive time of a connection with data in flight must stay, because sweep would end it by that time.
-			if pending[local] = (tested{lost(info), keepaliveOf(fd)}); info.Unacked == 0 {
+			if pending[local] = (tested{info, keepaliveOf(fd)}); info.Unacked == 0 {
 				testKeepalive.set(fd)
 			}
 		}
@@ -76,9 +76,9 @@ func (w *Watch) EndForgotten(ctx context.Context, peer netip.AddrPort, others it
 			}
 			misses = 0
 			passed := time.Since(began)
-			ignores := lost(info) >= before.lost+lostPackets && time.Duration(info.Last_data_sent)*time.Millisecond >= testInterval
+			ignores := lost(info) >= lost(before.info)+lostPackets && time.Duration(info.Last_data_sent)*time.Millisecond >= testInterval
 			switch {
-			case silence(info) < passed, passed >= testTimeout:
+			case silence(info) < passed && acknowledges(before.info, info), passed >= testTimeout:
 				before.keepalive.set(fd)
 			case ignores && passed >= leastSilence:
 				end(fd)
@@ -92,6 +92,12 @@ func (w *Watch) EndForgotten(ctx context.Context, peer netip.AddrPort, others it
 	if ended > 0 {
 		log.Warn("closed connections that no longer respond although new ones do; a firewall may have forgotten them", "peer", textOf(peer), "connections", ended)
 	}
+}
+
+// acknowledges reports whether the peer has acknowledged data, or sent a packet without data, between two inspections. Its
+// data proves nothing, because it repeats its last response if a firewall drops only the packets that go to it.
+func acknowledges(before, now *unix.TCPInfo) bool {
+	return now.Bytes_acked > before.Bytes_acked || now.Segs_in-now.Data_segs_in != before.Segs_in-before.Data_segs_in
 }
 
 // lost returns the number of retransmissions and probes since the peer's last response.

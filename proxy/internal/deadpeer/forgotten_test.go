@@ -38,12 +38,15 @@ func TestEndForgotten(t *testing.T) {
 		name             string
 		server           int
 		sends, deaf      bool
+		repeats          bool // the server repeats a response, because it gets no acknowledgment
 		recovers, isDead bool
 		conn             *net.TCPConn
 	}{
 		{name: "idle"},
 		{name: "idle and forgotten", deaf: true, isDead: true},
 		{name: "sending and forgotten", sends: true, deaf: true, isDead: true},
+		{name: "idle and forgotten in one direction", deaf: true, repeats: true, isDead: true},
+		{name: "sending and forgotten in one direction", sends: true, deaf: true, repeats: true, isDead: true},
 		{name: "sending during a brief silence", sends: true, deaf: true, recovers: true},
 		{name: "to another server", server: 1, sends: true, deaf: true},
 	}
@@ -68,6 +71,12 @@ func TestEndForgotten(t *testing.T) {
 			defer time.AfterFunc(time.Second, func() {
 				_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) })
 			}).Stop()
+		}
+		if c.repeats {
+			_, err = peer.Write([]byte{0})
+			must(err)
+			_, err = c.conn.Read(make([]byte, 1))
+			must(err)
 		}
 		if c.sends {
 			_, err = c.conn.Write([]byte("query"))
