@@ -63,10 +63,13 @@ func (p *pass) mayOverflow(b *cluster.Backend) bool {
 	})
 }
 
-// canUse reports whether a member has no blockage on its way to b, and has had no long one lately.
+// canUse reports whether a member has no blockage on its way to b, and has had no long one lately. A member cannot know that
+// before its first checks have ended, or while b does not respond to it.
 func canUse(r cluster.Report, b *cluster.Backend) bool {
 	blockage := r.BlockageToServer(b)
-	return !blockage.Lasted(0) && blockage.For < timing.OutageAfter
+	hasChecked := r.Up >= timing.PathCheckInterval+timing.PathCheckTimeout
+	responds := slices.ContainsFunc(r.Probes, func(s cluster.ProbeResult) bool { return s.Backend == b.Name && s.Alive })
+	return hasChecked && responds && !blockage.Lasted(0) && blockage.For < timing.OutageAfter
 }
 
 // usableByMajority reports whether canUse holds for a majority.

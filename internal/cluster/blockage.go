@@ -36,12 +36,13 @@ const blockageMemory = 10 * time.Second
 type BlockageWatch struct {
 	of           Traffic
 	since, until time.Time
+	earlier      time.Duration // length of the blockage that was remembered when this one began
 }
 
 // Failed records a failed check that began at the given time.
 func (w *BlockageWatch) Failed(of Traffic, began time.Time) {
 	if !w.Failing() || (of == LargePackets) != (w.of == LargePackets) {
-		w.since = began
+		w.since, w.earlier = began, w.Report(began).For
 	}
 	w.of, w.until = of, time.Time{}
 }
@@ -56,13 +57,14 @@ func (w *BlockageWatch) End(now time.Time) {
 // Failing reports whether a blockage lasts.
 func (w *BlockageWatch) Failing() bool { return w.of != "" && w.until.IsZero() }
 
-// Report returns the current or recent blockage.
+// Report returns the current or recent blockage. One that has ended counts as the longest of its series, because lost
+// probes cut a long blockage into short ones.
 func (w *BlockageWatch) Report(now time.Time) Blockage {
 	switch {
 	case w.Failing():
 		return Blockage{Of: w.of, For: now.Sub(w.since)}
 	case w.of != "" && now.Sub(w.until) < blockageMemory:
-		return Blockage{Of: w.of, For: w.until.Sub(w.since), Ago: max(now.Sub(w.until), 1)}
+		return Blockage{Of: w.of, For: max(w.until.Sub(w.since), w.earlier), Ago: max(now.Sub(w.until), 1)}
 	}
 	return Blockage{}
 }

@@ -24,7 +24,7 @@ var (
 
 // regressionSeeds are additional seeds beyond the default range. The first is one of the few runs in which a
 // fenced server becomes the primary again. Each of the others has exposed a violation of a rule.
-var regressionSeeds = []uint64{2514, 5906, 6104, 10696, 11483, 14563, 14888, 402986}
+var regressionSeeds = []uint64{2514, 5906, 6104, 10696, 11483, 14563, 14888, 402986, blockedSeeds + 137, blockedSeeds + 612}
 
 // play simulates one run and returns its event counts and any violation. If there is no mutant, the error
 // includes the end of the trace.
