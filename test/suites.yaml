@@ -476,7 +476,7 @@ suites:
     needs: build deps-failover
     folders: $links
     steps:
-      - {test: test/failover, run: ^TestCables}
+      - {test: test/failover, run: ^TestCables, with: [memory], flags: *clusters}
 
   - name: versions
     about: the agent and failovers on PostgreSQL 13 or 18
@@ -684,12 +684,22 @@ suites:
       internal/cluster/logical... pcp/slots.go
     uses: $chaos
     steps:
-      - {test: test/failover, run: ^TestProtectedSlot, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-17/bin}
-      - {test: test/failover, run: ^TestProtectedSlot, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin}
+      - test: test/failover
+        run: ^TestProtectedSlot
+        with: [memory, parallel]
+        env: PGPROXY_POSTGRES=$PWD/bin/postgresql-17/bin
+      - test: test/failover
+        run: ^TestProtectedSlot
+        with: [memory, parallel]
+        env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin
       - shell: >-
-          for installation in three/strict/subscriber-17 witness/on/subscriber-18; do
-          make chaos CHAOS="-installation $installation -seed 1 -rounds 20
-          -faults server-killed@primary,host-lost@primary,host-cut,promote,recover"; done
+          make chaos CHAOS='-installation three/strict/subscriber-17 -seed 1 -rounds 20
+          -faults server-killed@primary,host-lost@primary,host-cut,promote,recover'
+        with: [memory, parallel]
+      - shell: >-
+          make chaos CHAOS='-installation witness/on/subscriber-18 -seed 1 -rounds 20
+          -faults server-killed@primary,host-lost@primary,host-cut,promote,recover'
+        with: [memory, parallel]
 
   - name: extensions
     about: the functions of real extensions

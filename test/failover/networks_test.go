@@ -74,6 +74,16 @@ func allCuts() (all []cut) {
 	return all
 }
 
+// inTwoHalves runs a test with the cuts that include the clients' network, and at the same time with the others.
+func inTwoHalves(t *testing.T, test func(*testing.T, []cut)) {
+	for name, withService := range map[string]bool{"service": true, "others": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, slices.DeleteFunc(allCuts(), func(c cut) bool { return c.has(service) != withService }))
+		})
+	}
+}
+
 // threeNetworks returns the options for two hosts with networks for clients, heartbeats and replication,
 // synchronous replication, and virtual IPs for writes, reads and replication.
 func threeNetworks() rig.Options {
@@ -90,19 +100,27 @@ type repair func(t *testing.T, c cut, victim, other *rig.Host)
 // TestCablesWithWitness pulls cables in a cluster whose witness is only on the clients' network.
 func TestCablesWithWitness(t *testing.T) {
 	pgtest.Long(t)
-	o := threeNetworks()
-	o.Witness = true
-	pullCables(t, start(t.Context(), t, o), nil)
+	t.Parallel()
+	inTwoHalves(t, func(t *testing.T, cuts []cut) {
+		o := threeNetworks()
+		o.Witness = true
+		pullCables(t, start(t.Context(), t, o), cuts, nil)
+	})
 }
 
 // TestCablesWithFence pulls cables in a cluster of two members. Only a host that loses all links may be switched off.
 func TestCablesWithFence(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
+	inTwoHalves(t, pullCablesWithFence)
+}
+
+func pullCablesWithFence(t *testing.T, cuts []cut) {
 	power, o := newPowerSwitch(t), threeNetworks()
 	o.Watchdog = pairWatchdog + power.config()
 	in := startWithTimers(t.Context(), t, o)
 	power.connect(in.Hosts)
-	pullCables(t, in, func(t *testing.T, c cut, victim, other *rig.Host) {
+	pullCables(t, in, cuts, func(t *testing.T, c cut, victim, other *rig.Host) {
 		if power.isOff(other) || power.isOff(victim) != c.isolates() {
 			t.Errorf("the host with the pulled cables is off: %v; the other host is off: %v", power.isOff(victim), power.isOff(other))
 		}
@@ -118,6 +136,7 @@ func TestCablesWithFence(t *testing.T) {
 // failover is given up. A second one must follow while the cables are still out.
 func TestCablesWithSlowStandby(t *testing.T) {
 	pgtest.Long(t)
+	t.Parallel()
 	o := threeNetworks()
 	o.Witness = true
 	primary, standby := awaitProtected(t, start(t.Context(), t, o))
@@ -141,7 +160,7 @@ func TestCablesWithSlowStandby(t *testing.T) {
 }
 
 // pullCables runs a subtest for each cut. It stops if the cluster does not recover from one. after may be nil.
-func pullCables(t *testing.T, in *installation.Installation, after repair) {
+func pullCables(t *testing.T, in *installation.Installation, cuts []cut, after repair) {
 	conn, err := pgx.ConnectConfig(t.Context(), in.ClientConfig(in.VIP, rig.ProxyPort, time.Minute))
 	if err != nil {
 		t.Fatal(err)
@@ -150,7 +169,7 @@ func pullCables(t *testing.T, in *installation.Installation, after repair) {
 	if conn.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range allCuts() {
+	for _, c := range cuts {
 		primary, standby := awaitProtected(t, in)
 		t.Run(c.String(), func(t *testing.T) { pullAndPlug(t, in, after, c, primary, standby) })
 	}
