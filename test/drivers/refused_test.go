@@ -32,7 +32,7 @@ type application struct {
 // TestRefused checks that each driver can continue after pgproxy has refused a transaction or a SET.
 func TestRefused(t *testing.T) {
 	c := pgtest.StartCluster(t, pgtest.Options{})
-	must(t, c.Primary().Exec(t.Context(), pgtest.AppDatabase, "SET ROLE app; CREATE TABLE tried (what text)"))
+	must(t, c.Primary().Exec(t.Context(), pgtest.AppDatabase, "SET ROLE app; CREATE TABLE tried (what text, n serial)"))
 	binary := proxytest.Build(t)
 	bin, err := pgserver.FindBinaries()
 	must(t, err)
@@ -92,7 +92,7 @@ func checkRefusals(t *testing.T, to target, operator *pcp.Client, config string,
 	resume()
 	must(t, err)
 	must(t, app.inTransaction("INSERT INTO tried VALUES (current_setting('app.word'))"))
-	got, err := to.cluster.Primary().QueryValue(t.Context(), pgtest.AppDatabase, "SELECT string_agg(what, ' ') FROM tried")
+	got, err := to.cluster.Primary().QueryValue(t.Context(), pgtest.AppDatabase, "SELECT string_agg(what, ' ' ORDER BY n) FROM tried")
 	if want := "kept kept kept later"; got != want {
 		t.Errorf("the table has %q (%v), want %q", got, err, want)
 	}
