@@ -472,7 +472,7 @@ suites:
   - name: cables
     about: each cable and each pair of cables of two hosts with three networks
     stage: change
-    takes: 22m
+    takes: 5m
     needs: build deps-failover
     folders: $links
     steps:
@@ -585,7 +585,7 @@ suites:
   - name: major-faults
     about: each party of a major upgrade is killed in each phase
     stage: change
-    takes: 20m
+    takes: 13m
     needs: build major-deps
     folders: $major
     steps:
@@ -603,7 +603,7 @@ suites:
   - name: lives
     about: four drawn servers and their lives, from init to the uninstallation
     stage: change
-    takes: 20m
+    takes: 11m
     needs: build lives-deps
     folders: $setup scripts/minor-update.sh
     steps:
@@ -630,7 +630,7 @@ suites:
   - name: drbd
     about: real DRBD in virtual machines
     stage: change
-    takes: 25m
+    takes: 28m
     needs: build deps-test deps-failover packages-deps
     folders: $disk systemd/pgproxy-disk.service test/storage/pair/...
     steps:
@@ -648,7 +648,7 @@ suites:
   - name: chaos
     about: random faults with asynchronous replication, a day of work with an archive, a crowd, and silences
     stage: change
-    takes: 20m
+    takes: 12m
     folders: $decisions $members failover/agent/internal/archive proxy/pool
     uses: $chaos
     steps:
@@ -668,7 +668,7 @@ suites:
   - name: busy
     about: operations and crashes with slow checkpoints, replay and recovery
     stage: change
-    takes: 20m
+    takes: 10m
     folders: failover $programs proxy/backend
     uses: $chaos
     steps:
@@ -677,7 +677,7 @@ suites:
   - name: slots
     about: logical slots through failovers, switchovers and rebuilds on PostgreSQL 17 and 18
     stage: change
-    takes: 25m
+    takes: 13m
     needs: build deps-failover postgresql-17 postgresql-18
     folders: >-
       failover/agent/internal/logical failover/agent/slots... failover/decide_logical.go failover/internal/plan/logical.go
@@ -692,13 +692,11 @@ suites:
         run: ^TestProtectedSlot
         with: [memory, parallel]
         env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin
+      # A fourth cluster would exceed the budget of CPU time.
       - shell: >-
-          make chaos CHAOS='-installation three/strict/subscriber-17 -seed 1 -rounds 20
-          -faults server-killed@primary,host-lost@primary,host-cut,promote,recover'
-        with: [memory, parallel]
-      - shell: >-
-          make chaos CHAOS='-installation witness/on/subscriber-18 -seed 1 -rounds 20
-          -faults server-killed@primary,host-lost@primary,host-cut,promote,recover'
+          for installation in three/strict/subscriber-17 witness/on/subscriber-18; do
+          make chaos CHAOS="-installation $installation -seed 1 -rounds 20
+          -faults server-killed@primary,host-lost@primary,host-cut,promote,recover"; done
         with: [memory, parallel]
 
   - name: extensions
