@@ -88,8 +88,10 @@ func TestDatabaseBeyondTheLimit(t *testing.T) {
 	refresh := func() {
 		awaitIdle(t, s)
 		for range 2 { // the first may have begun earlier
-			before := d.Attempts()
-			await.True(t, "the catalog is refreshed", func() bool { d.RecheckAfterLoad(noWaiter{}); return d.Attempts() > before })
+			// One more request would run during the next step, find the only connection in use, and load the catalog.
+			var w refreshWaiter
+			d.RecheckAfterLoad(&w)
+			await.True(t, "the catalog is refreshed", w.woken.Load)
 		}
 	}
 	if n := s.DatabasesBeyondLimit(); n != 1 {
@@ -136,6 +138,7 @@ func TestDatabaseBeyondTheLimit(t *testing.T) {
 	await.True(t, "the catalog is loaded after a restart", func() bool { d.Use(); return loads.Load() > before })
 }
 
-type noWaiter struct{}
+// refreshWaiter records the end of a refresh.
+type refreshWaiter struct{ woken atomic.Bool }
 
-func (noWaiter) Recheck() {}
+func (w *refreshWaiter) Recheck() { w.woken.Store(true) }
