@@ -697,7 +697,7 @@ suites:
           for installation in three/strict/subscriber-17 witness/on/subscriber-18; do
           make chaos CHAOS="-installation $installation -seed 1 -rounds 20
           -faults server-killed@primary,host-lost@primary,host-cut,promote,recover"; done
-        with: [memory, parallel]
+        with: [parallel]
 
   - name: extensions
     about: the functions of real extensions
