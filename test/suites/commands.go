@@ -51,6 +51,10 @@ func (r *runner) commands(j job) (groups [][]string) {
 
 // command returns the command line of a step, or "" if the job needs nothing of it.
 func (r *runner) command(j job, s step) string {
+	variables := s.Env
+	if s.has(modeMemory) {
+		variables = strings.TrimSpace(variables + ` TMPDIR="$(scripts/temporary-directory.sh)"`)
+	}
 	var command []string
 	if s.Shell == "" {
 		command = r.goTest(j, s)
@@ -60,11 +64,12 @@ func (r *runner) command(j job, s step) string {
 	if command == nil {
 		return ""
 	}
-	words := []string{s.Env}
-	if s.has(modeMemory) {
-		words = append(words, `TMPDIR="$(scripts/temporary-directory.sh)"`)
+	if s.Shell != "" && variables != "" {
+		// An assignment would apply only to the first command of a list, and is a syntax error before a loop.
+		variables = "export " + variables + ";"
 	}
-	return strings.Join(slices.DeleteFunc(append(words, command...), func(word string) bool { return word == "" }), " ")
+	words := append([]string{variables}, command...)
+	return strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ")
 }
 
 // goTest returns the words of the command that runs the tests of a step, or nil if the job has none of them.

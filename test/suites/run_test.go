@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -91,6 +92,15 @@ func TestParallelSteps(t *testing.T) {
 				t.Errorf("the lock is held: %t, and the output is %q; want it to be held during a and b", locked, got)
 			}
 		})
+	}
+}
+
+func TestVariablesReachTheWholeShellStep(t *testing.T) {
+	for _, shell := range []string{"true; printenv WORD", "for i in 1; do printenv WORD; done"} {
+		line := (&runner{}).command(job{}, step{Shell: shell, Env: "WORD=value"})
+		if got, err := exec.CommandContext(t.Context(), "sh", "-ec", line).CombinedOutput(); string(got) != "value\n" || err != nil {
+			t.Errorf("%s prints %q with the error %v, want %q", line, got, err, "value\n")
+		}
 	}
 }
 
