@@ -692,12 +692,12 @@ suites:
         run: ^TestProtectedSlot
         with: [memory, parallel]
         env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin
-      # A fourth cluster would exceed the budget of CPU time.
+      # A third cluster at the same time would raise the load above 10 on two CPUs.
       - shell: >-
           for installation in three/strict/subscriber-17 witness/on/subscriber-18; do
           make chaos CHAOS="-installation $installation -seed 1 -rounds 20
           -faults server-killed@primary,host-lost@primary,host-cut,promote,recover"; done
-        with: [parallel]
+        with: [memory]
 
   - name: extensions
     about: the functions of real extensions
