@@ -53,8 +53,11 @@ func TestLocksAfterPowerFailure(t *testing.T) {
 	h2 := w.hosts["h2"]
 	h2.waitStreaming("h1")
 	second := filepath.Join(h2.server.SocketDir, "2")
-	w.exec("h2", fmt.Sprintf("ALTER SYSTEM SET unix_socket_directories = '%s', '%s'", h2.server.SocketDir, second))
-	if err := os.Mkdir(second, 0o700); err != nil {
+	// The syntax of ALTER SYSTEM for this list differs between PostgreSQL 13 and 14.
+	conf := filepath.Join(h2.cfg.DataDirectory, "postgresql.conf")
+	settings, err := os.ReadFile(conf)
+	settings = fmt.Appendf(settings, "unix_socket_directories = '%s, %s'\n", h2.server.SocketDir, second)
+	if err := errors.Join(err, os.WriteFile(conf, settings, 0o600), os.Mkdir(second, 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	pidFile, socketLock := filepath.Join(h2.cfg.DataDirectory, "postmaster.pid"), filepath.Join(second, fmt.Sprintf(".s.PGSQL.%d.lock", h2.server.Port))
@@ -80,6 +83,9 @@ func TestLocksAfterPowerFailure(t *testing.T) {
 		if n := counted(t, h2.agent.metrics.steps.WithLabelValues(ActionStartStandby.String(), "failed")); n != 0 {
 			t.Errorf("%s: %d attempts have failed, want none", c.name, n)
 		}
+	}
+	if _, err := os.Stat(strings.TrimSuffix(socketLock, ".lock")); err != nil {
+		t.Errorf("%v, want a socket in the second directory", err)
 	}
 }
 
