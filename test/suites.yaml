@@ -257,7 +257,7 @@ suites:
   - name: sessions
     about: scripted sessions, random sessions and real drivers, compared with a direct connection
     stage: release
-    takes: 20m
+    takes: 11m
     needs: deps-test
     folders: $sessions $routing proxy/testdata/wire/...
     steps:
@@ -300,7 +300,8 @@ suites:
     needs: build deps-failover
     folders: $decisions $agent cmd/pgproxy/internal/member configs pcp pcp/console internal/hbablock
     steps:
-      - {test: test/failover, run: $maintenance, with: [memory], flags: *clusters}
+      # Five of these clusters at a time raise the load above 10 on two CPUs.
+      - {test: test/failover, run: $maintenance, with: [memory], flags: -parallel 2}
 
   - name: member-races
     about: failovers, a switchover, a rebuild, reloads and a stop, with the race detector in the members
@@ -521,7 +522,7 @@ suites:
   - name: patroni
     about: a frozen leader, a pause, changing members and failsafe mode, with real Patroni and etcd
     stage: change
-    takes: 12m
+    takes: 8m
     needs: deps-patroni
     folders: internal/patroni
     steps:
@@ -530,7 +531,7 @@ suites:
   - name: helm
     about: the chart in a real Kubernetes API server
     stage: change
-    takes: 3m
+    takes: 1m
     needs: build deps-test kubernetes-deps
     folders: deploy/helm/... scripts/install-kubernetes.sh
     steps:
@@ -548,7 +549,7 @@ suites:
   - name: procedures
     about: the manual's routine tasks, and the migrations from Pacemaker and Patroni
     stage: change
-    takes: 15m
+    takes: 12m
     needs: build packages-deps pacemaker-deps patroni-deps
     folders: $setup pcp/console
     steps:
@@ -576,7 +577,7 @@ suites:
   - name: major-layouts
     about: a major upgrade on each layout, and one by hand
     stage: change
-    takes: 15m
+    takes: 6m
     needs: build major-deps
     folders: $major
     steps:
@@ -621,7 +622,7 @@ suites:
   - name: storage
     about: one server on two hosts, with a model of DRBD
     stage: change
-    takes: 8m
+    takes: 3m
     needs: build deps-test deps-failover
     folders: $disk
     steps:
@@ -724,7 +725,7 @@ suites:
   - name: applications
     about: MediaWiki, Redmine and Django's admin, with scripted users and a switchover
     stage: change
-    takes: 10m
+    takes: 4m
     needs: build deps-applications
     folders: proxy/session
     steps:
