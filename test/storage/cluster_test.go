@@ -131,7 +131,7 @@ func (c *cluster) startMembers() {
 		"pgproxy.yaml": strings.Replace(fmt.Sprintf(memberFile, "witness", c.dir, "10.88.0.3", c.dir), "auth:", "#auth:", 1), "secret": c.secret,
 	})
 	t.Cleanup(func() {
-		if t.Failed() {
+		if t.Failed() || t.Skipped() { // package late skips a test that will be retried
 			for _, h := range []string{"h1", "h2"} {
 				out, _ := c.run(h, "tail -60 /run/pgproxy.log; tail -30 /run/disk.log; drbdadm status r0")
 				t.Logf("%s:\n%s", h, out)

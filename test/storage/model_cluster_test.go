@@ -77,7 +77,7 @@ func startModelHosts(t *testing.T, o rig.Options) *modelCluster {
 	}
 	s := &modelCluster{Cluster: c, t: t, pair: drbdpair.New(), disk: filepath.Join(dir, "disk"), files: make(map[string]string)}
 	t.Cleanup(func() {
-		if t.Failed() {
+		if t.Failed() || t.Skipped() { // package late skips a test that will be retried
 			t.Logf("%v\n%v\n%s", s.pair.Host(0), s.pair.Host(1), c.Report(context.WithoutCancel(ctx), 60))
 		}
 		if err := c.Close(); err != nil {

@@ -72,7 +72,7 @@ func openPage(t *testing.T, except ...string) *page {
 	}
 	p.machines = bootMachines(t, true)
 	t.Cleanup(func() {
-		if t.Failed() {
+		if t.Failed() || t.Skipped() { // package late skips a test that will be retried
 			for _, h := range bothHosts {
 				out, _ := p.run(h, "drbdadm status; pgproxy events; journalctl -n 80 --no-pager -t pgproxy -t pacemaker-controld -t corosync -t kernel")
 				t.Logf("%s:\n%s", h, out)

@@ -63,7 +63,7 @@ func TestRealFence(t *testing.T) {
 		c.startMember(h)
 	}
 	t.Cleanup(func() {
-		if t.Failed() {
+		if t.Failed() || t.Skipped() { // package late skips a test that will be retried
 			out, _ := c.run("h2", "tail -60 /run/pgproxy.log")
 			t.Log(out)
 		}
