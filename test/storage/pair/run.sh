@@ -55,8 +55,12 @@ network() {
 }
 
 start() { # MACHINE
-	local n
+	local n cpus cpu
 	n=$(number "$1")
+	# Each system call in a machine switches between two processes of this host. That is several times faster if both
+	# are on one CPU, so h1 gets the first allowed CPU and h2 the last.
+	cpus=$(awk '$1 == "Cpus_allowed_list:" { print $2 }' /proc/self/status)
+	if [ "$n" = 1 ]; then cpu=${cpus%%[,-]*}; else cpu=${cpus##*[,-]}; fi
 	local root=(root=/dev/root rootfstype=hostfs "rootflags=$b/root" ro init=/init)
 	[ -z "${IMAGE:-}" ] || root=("ubdc=$store/dk-$1.root" root=/dev/ubdc rw init=/lib/systemd/systemd "systemd.hostname=$1")
 	mkdir -p "$groups/dk-$1"
@@ -69,7 +73,7 @@ start() { # MACHINE
 		export TMPDIR=/dev/shm HOME=$run/$1
 		# ip netns exec creates a private mount namespace, in which the user nobody is given access to /dev/net/tun.
 		exec ip netns exec dk-switch sh -c 'mount --bind "$0" /dev/net/tun && exec "$@"' "$run/tun" \
-			setpriv --reuid nobody --regid nogroup --clear-groups env "LD_PRELOAD=$b/xstate.so" \
+			taskset -c "$cpu" setpriv --reuid nobody --regid nogroup --clear-groups env "LD_PRELOAD=$b/xstate.so" \
 			"$b/uml/usr/bin/linux.uml" "mem=$memory" "umid=dk-$1" "${root[@]}" \
 			"ubda=$store/dk-$1.disk" "ubdb=$store/dk-$1.state" \
 			"vec0:transport=tap,ifname=$1-cluster,depth=128,gro=1" "vec1:transport=tap,ifname=$1-control,depth=128,gro=1" \
