@@ -296,7 +296,7 @@ suites:
   - name: maintenance
     about: an operator changes the configuration, adds a host or restarts one
     stage: release
-    takes: 5m
+    takes: 6m
     needs: build deps-failover
     folders: $decisions $agent cmd/pgproxy/internal/member configs pcp pcp/console internal/hbablock
     steps:
@@ -631,7 +631,7 @@ suites:
   - name: drbd
     about: real DRBD in virtual machines
     stage: change
-    takes: 28m
+    takes: 16m
     needs: build deps-test deps-failover packages-deps
     folders: $disk systemd/pgproxy-disk.service test/storage/pair/...
     steps:
@@ -640,7 +640,7 @@ suites:
   - name: drbd-manual
     about: the procedures of docs/drbd.md, on virtual machines with systemd and Pacemaker
     stage: change
-    takes: 22m
+    takes: 8m
     needs: build deps-test deps-failover packages-deps
     folders: $disk systemd/pgproxy-disk.service test/storage/pair/...
     steps:
