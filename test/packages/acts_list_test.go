@@ -77,7 +77,7 @@ var acts = []act{
 	{name: "hba-typo", do: `append $HBA 'host all all 10.78.0.0/24 scram'`, cause: "pg_hba.conf"},
 	{name: "hba-missing-list", do: `append $HBA 'host all @admins.txt 10.9.0.0/16 scram-sha-256'`, cause: "admins.txt"},
 	{name: "hba-ldap-without-base", do: `append $HBA 'host all +ldap 10.9.0.0/16 ldap ldapserver=ldap.invalid'`, cause: "pg_hba.conf"},
-	{name: "hba-client-certificate-unloaded", do: `configure "ssl_ca_file = '$CERTIFICATE'"; prepend $HBA 'host all all 10.77.0.0/24 reject'; prepend $HBA 'hostssl all all 10.77.0.0/24 scram-sha-256 clientcert=verify-full'; finally hang_up`, cause: "pg_hba.conf"},
+	{name: "hba-client-certificate-unloaded", do: `configure "ssl_ca_file = '$CERTIFICATE'"; prepend $HBA 'host all all 10.77.0.0/24 reject'; prepend $HBA 'hostssl all all 10.77.0.0/24 scram-sha-256 clientcert=verify-full'`, cause: "pg_hba.conf"},
 	{name: "hba-removed", do: `remove $HBA`, cause: "pg_hba.conf"},
 	{name: "hba-unreadable", do: `give_to_root 600 $HBA`, cause: "pg_hba.conf"},
 	{name: "hba-rule-added", do: `append $HBA 'host app app 10.78.0.0/24 scram-sha-256'; reload`},

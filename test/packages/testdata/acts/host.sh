@@ -49,12 +49,14 @@ hang_up() { kill -HUP "$(postmaster)"; }
 # reload makes the server read its files, now and when all of the act has been undone.
 reload() { hang_up && finally hang_up; }
 
-# keep restores the contents, the owner and the mode of files.
+# keep restores the contents, the owner and the mode of files. The server then reloads its own files, because advice or a
+# trial may have made it load the edited ones.
 keep() {
 	for file; do
 		copy=$(mktemp /root/kept.XXXXXX)
 		cp -a "$file" "$copy"
 		undo "cp -a $copy $file"
+		case $file in "$CONF"/*) finally hang_up ;; esac
 	done
 }
 keep_mode() { undo "chown $(stat -Lc %U:%G "$1") $1; chmod $(stat -Lc %a "$1") $1"; }
