@@ -218,6 +218,10 @@ func (s *stage) awaitChecks(atLeast time.Duration, verify func(clusterstatus.Sta
 	}
 }
 
+// delayedReload matches the line that an idle session logs for an earlier reload, when it receives its next query. The
+// agent's superuser is not among the roles, because its queries can read the configuration files, which logs that line too.
+var delayedReload = regexp.MustCompile(`(?m)^.* (pgproxy|repl|app)@\S+ LOG:  skipping missing configuration file .*\n`)
+
 // checkQuietLogs checks that the checks add no line to the logs of healthy servers.
 func (s *stage) checkQuietLogs() {
 	s.t.Helper()
@@ -229,7 +233,8 @@ func (s *stage) checkQuietLogs() {
 	s.awaitChecks(0, s.healthy)
 	var all error
 	for name := range s.hosts {
-		if added := strings.TrimPrefix(s.sh(name, "server_log"), before[name]); added != "" {
+		added := strings.TrimPrefix(s.sh(name, "server_log"), before[name])
+		if added = delayedReload.ReplaceAllString(added, ""); added != "" {
 			all = errors.Join(all, fmt.Errorf("the healthy server on %s has logged\n%swant nothing", name, added))
 		}
 	}
