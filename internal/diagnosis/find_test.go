@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/public"
 )
@@ -103,6 +104,17 @@ func TestRules(t *testing.T) {
 			down(s)
 			s.Observations["h2"] = cluster.Observation{At: now, Alive: true, Ready: true, Role: cluster.RoleStandby}
 		}, []string{"node_down h2", "the server is running again, but does not stream from h1"}},
+		"down, streams on an old timeline": {func(s *Snapshot) {
+			down(s)
+			s.State.Timeline = 3
+			s.Observations["h2"] = cluster.Observation{At: now, Alive: true, Ready: true, Role: cluster.RoleStandby, Streaming: true, Timeline: 2}
+		}, []string{"node_down h2", "the server is running again, but does not stream from h1"}},
+		"down, but streams": {func(s *Snapshot) {
+			down(s)
+			s.State.Timeline, s.State.Events[0].Reason = 3, ""
+			s.State.Events[0].Cause = &cause.Cause{Code: cause.NoNewConnections, Members: []string{"h1", "h3"}}
+			s.Observations["h2"] = cluster.Observation{At: now, Alive: true, Ready: true, Role: cluster.RoleStandby, Streaming: true, Timeline: 3}
+		}, []string{"node_down h2", "blocked: it is running, but h1, h3 cannot open a new connection to it"}},
 		"down, rewinding": {func(s *Snapshot) { down(s); agent(s, cluster.Local{Task: "rewind"}) }, nil},
 		"down, starting":  {func(s *Snapshot) { down(s); agent(s, cluster.Local{Server: cluster.ServerStarting}) }, nil},
 		"down, explained": {func(s *Snapshot) {

@@ -80,6 +80,9 @@ const admitsNoMember = "the server is running, but admits no member"
 // Explain explains the status of b, whose latest probe is o. The result is empty if b is healthy or the event that
 // explains its status is no longer stored.
 func Explain(s *cluster.State, b *cluster.Backend, o cluster.Observation) Explanation {
+	// A standby that streams can be down too, for example if the other members cannot connect to it.
+	streams := o.Streaming && o.Timeline == s.Timeline
+	isIdleStandby := o.Ready && o.Role == cluster.RoleStandby && !streams
 	switch p := s.Problem(b.Name); {
 	case s.Restore != nil && b.Status != cluster.StatusDetached:
 		const text = "a restore is under way"
@@ -89,9 +92,7 @@ func Explain(s *cluster.State, b *cluster.Backend, o cluster.Observation) Explan
 		return Explanation{Text: p.Text(), Reason: p.Text(), Problem: p}
 	case b.Status == cluster.StatusDown && o.Alive && !o.Ready && !o.StartsOrStops:
 		return Explanation{Text: admitsNoMember, Reason: admitsNoMember}
-	case b.Status == cluster.StatusDown && o.Ready && o.Role == cluster.RoleStandby && s.Primary != "" && !b.Rebuild:
-		// The standby responds but is still marked down, so it cannot be streaming. Otherwise its status
-		// would be up.
+	case b.Status == cluster.StatusDown && isIdleStandby && s.Primary != "" && !b.Rebuild:
 		text := "the server is running again, but does not stream from " + s.Primary
 		return Explanation{Text: text, Reason: text}
 	}
