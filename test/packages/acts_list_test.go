@@ -32,6 +32,10 @@ const (
 // newConnections matches only the first packet of a TCP connection.
 const newConnections = " tcp flags & (syn|ack) == syn "
 
+// closedServerPort is the cause of an act that keeps new connections from a server. The agents' checks name the port,
+// unless the members' probes have found the blockage first and the server is down.
+const closedServerPort = "5432|check the firewalls"
+
 // editNotes are the notes that only describe an edit. The undoing of an earlier act can cause them too.
 var editNotes = []string{"settings_differ", "server_needs_restart"}
 
@@ -126,7 +130,7 @@ var acts = []act{
 	{name: "unread-files-in-conf-directory", do: `create $CONF/conf.d/old.conf.disabled nonsense; create $CONF/conf.d/.hidden.conf nonsense`},
 	{name: "invalid-value-overridden", do: `configure "work_mem = lots"; configure "work_mem = 8MB"`},
 	{name: "huge-pages-tried", do: `configure "huge_pages = try"; configure "shared_buffers = 160MB"`},
-	{name: "archiving-turned-on", do: `configure "archive_mode = on"; configure "archive_command = '/bin/true'"`, lasting: true},
+	{name: "archiving-turned-on", do: `configure "archive_mode = on"`, lasting: true},
 	{name: "full-page-writes-off", do: `alter_system full_page_writes off; reload`, note: "unprepared|durability"},
 
 	// Files and their modes.
@@ -231,8 +235,8 @@ var acts = []act{
 	{name: "name-server-absent", do: `keep /etc/resolv.conf; echo 'nameserver 10.77.0.99' >/etc/resolv.conf`},
 
 	// Firewalls. Most of them spare the connections that are open.
-	{name: "firewall-drops-new-postgresql", firewall: "input iifname != lo tcp dport 5432" + newConnections + "drop", cause: "5432"},
-	{name: "firewall-rejects-new-postgresql", firewall: "input iifname != lo tcp dport 5432" + newConnections + "reject with tcp reset", cause: "5432"},
+	{name: "firewall-drops-new-postgresql", firewall: "input iifname != lo tcp dport 5432" + newConnections + "drop", cause: closedServerPort},
+	{name: "firewall-rejects-new-postgresql", firewall: "input iifname != lo tcp dport 5432" + newConnections + "reject with tcp reset", cause: closedServerPort},
 	{name: "firewall-drops-outgoing-postgresql", firewall: "output oifname != lo tcp dport 5432" + newConnections + "drop", cause: "5432"},
 	{name: "firewall-drops-new-members", firewall: "input iifname != lo tcp dport 9000" + newConnections + "drop", cause: "9000"},
 	{name: "firewall-drops-others", firewall: "input tcp dport { 22, 80 } drop"},

@@ -64,8 +64,9 @@ func (s *stage) setUp() {
 	h1 := s.hosts["h1"]
 	h1.server()
 	h1.sql("postgres", "CREATE ROLE root SUPERUSER LOGIN; CREATE ROLE nobody LOGIN; CREATE DATABASE rescue; ALTER SYSTEM SET log_checkpoints = off")
-	// One act needs a logical slot. The absent file must add no line to the logs.
-	s.sh("h1", `printf '%s\n' "wal_level = logical" "include_if_exists 'local.conf'" >>$CONF/postgresql.conf`)
+	// One act needs a logical slot. Another sets archive_mode, which lasts until a restart, and would leave unarchived WAL
+	// without a command. The absent file must add no line to the logs.
+	s.sh("h1", `printf '%s\n' "wal_level = logical" "archive_command = '/bin/true'" "include_if_exists 'local.conf'" >>$CONF/postgresql.conf`)
 	s.initAndJoin(founding{options: "--synchronous"})
 	s.awaitHealthy("the new cluster is healthy")
 	s.t.Logf("the cluster was set up in %v", time.Since(began).Round(time.Second))
@@ -104,6 +105,11 @@ func (s *stage) perform(a act, host string) (undo func()) {
 		} else if command, ok := strings.CutPrefix(line, "finally: "); ok {
 			commands = append(commands, command)
 		}
+	}
+	// The server may have loaded the edited files, and status would note the restored ones in a later round. A brief act
+	// ends while other acts still have their unloaded edits.
+	if !a.brief {
+		commands = append(commands, "reload")
 	}
 	return func() { s.sh(where(), strings.Join(commands, "")) }
 }

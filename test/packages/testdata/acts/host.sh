@@ -45,18 +45,14 @@ drop_role() { keep_role "$1" && keep_grants && DATABASE=postgres sql "DROP OWNED
 postmaster() { head -n 1 $DATA/postmaster.pid; }
 # server_log prints the file that the server is using, which is not $LOG if that was unwritable at its start.
 server_log() { cat "/proc/$(postmaster)/fd/2"; }
-hang_up() { kill -HUP "$(postmaster)"; }
-# reload makes the server read its files, now and when all of the act has been undone.
-reload() { hang_up && finally hang_up; }
+reload() { kill -HUP "$(postmaster)"; }
 
-# keep restores the contents, the owner and the mode of files. The server then reloads its own files, because advice or a
-# trial may have made it load the edited ones.
+# keep restores the contents, the owner and the mode of files.
 keep() {
 	for file; do
 		copy=$(mktemp /root/kept.XXXXXX)
 		cp -a "$file" "$copy"
 		undo "cp -a $copy $file"
-		case $file in "$CONF"/*) finally hang_up ;; esac
 	done
 }
 keep_mode() { undo "chown $(stat -Lc %U:%G "$1") $1; chmod $(stat -Lc %a "$1") $1"; }
@@ -84,7 +80,7 @@ remove_empty() { undo "install -d -o postgres -g postgres -m 700 $1" && rmdir "$
 
 # configure adds a line to postgresql.conf. Advice may override it with ALTER SYSTEM, which would hide a later act.
 configure() {
-	undo "if grep -q '^${1%% *} = ' $DATA/postgresql.auto.conf; then sql 'ALTER SYSTEM RESET ${1%% *}' && hang_up; fi"
+	undo "if grep -q '^${1%% *} = ' $DATA/postgresql.auto.conf; then sql 'ALTER SYSTEM RESET ${1%% *}'; fi"
 	append $CONF/postgresql.conf "$1"
 }
 
