@@ -42,7 +42,8 @@ func (c *Cluster) clientHostRule() string {
 
 func (c *Cluster) clientRulesFile() string { return filepath.Join(c.o.Dir, "hba.conf") }
 
-// clientRules returns the content of auth.hba_file for Options.InitRules.
+// clientRules returns the content of auth.hba_file for Options.InitRules. Unlike the servers' rules, it admits all hosts
+// from the start, because each host runs clients of its own pgproxy.
 func (c *Cluster) clientRules() string {
-	return "host all " + ownRoles + " all reject\nhost replication all all reject\n" + c.clientHostRule()
+	return "host all " + ownRoles + " all reject\nhost replication all all reject\nhost all all " + c.allAddresses() + " scram-sha-256\n"
 }

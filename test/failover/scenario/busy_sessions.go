@@ -11,7 +11,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 )
 
@@ -35,31 +34,24 @@ func (r *Run) openSessions(change injection) busyCondition {
 			running.Go(func() { w.Run(writing) })
 			sleep(ctx, sessionsRamp)
 		}
-		if err := awaitEach(ctx, writers); err != nil {
+		allWrite := func() error {
+			if err := awaitEach(ctx, writers); err != nil {
+				return fmt.Errorf("rule 22: %w", err)
+			}
+			return nil
+		}
+		if err := allWrite(); err != nil {
 			stop()
 			return nil, err
 		}
 		// Sessions end with their pgproxy.
 		keepsHolder := change.host != r.Holder && (change.part != "power" || r.Primary != r.Holder)
 		return func() error {
-			err := awaitEach(ctx, writers)
+			err := allWrite()
 			stop()
 			return errors.Join(err, checkSessions(writers, change.isFault(), keepsHolder))
 		}, nil
 	}
-}
-
-// awaitEach waits until each writer has had a further row acknowledged.
-func awaitEach(ctx context.Context, writers []*ledger.Writer) error {
-	since := time.Now()
-	return late.Within(ctx, waitTimeout, func(ctx context.Context) error {
-		for _, w := range writers {
-			if err := w.AwaitAcked(ctx, since, 1); err != nil {
-				return fmt.Errorf("rule 22: %w", err)
-			}
-		}
-		return nil
-	})
 }
 
 // checkSessions returns an error with the number of each kind of failure that rule 22 forbids.

@@ -194,6 +194,10 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 	if err := r.awaitAcked(ctx, time.Now(), 5); err != nil {
 		return fmt.Errorf("before: %w", err)
 	}
+	// A client that never gets through could violate no rule.
+	if err := awaitEach(ctx, writers); err != nil {
+		return fmt.Errorf("before: %w", err)
+	}
 	if err := c.awaitReadySlots(ctx, r); err != nil {
 		return fmt.Errorf("before: %w", err)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 )
 
@@ -56,4 +57,17 @@ func allRows(writers []*ledger.Writer) (rows []ledger.Row) {
 		rows = append(rows, w.Attempts()...)
 	}
 	return rows
+}
+
+// awaitEach waits until each writer has had a further row acknowledged.
+func awaitEach(ctx context.Context, writers []*ledger.Writer) error {
+	since := time.Now()
+	return late.Within(ctx, waitTimeout, func(ctx context.Context) error {
+		for _, w := range writers {
+			if err := w.AwaitAcked(ctx, since, 1); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
