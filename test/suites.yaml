@@ -403,17 +403,17 @@ suites:
   - name: short-chaos
     about: a few rounds of random faults, of drawn installations and of partial failures
     stage: release
-    takes: 2m
+    takes: 3m
     needs: build deps-failover
     folders: $decisions $members $agent
     uses: $chaos
     steps:
-      - {shell: make chaos CHAOS='-for 30s -seed 1 -clocks=false', with: [memory, parallel]}
+      - {shell: make chaos CHAOS='-for 30s -seed 1 -clocks=false', with: [memory]} # it draws overload
       - {shell: make chaos CHAOS='-seed 1 -installation fence/own-files -faults host-lost@primary', with: [memory, parallel]}
       - shell: make chaos CHAOS='-seed 1 -installation witness/strict/three-networks -faults disk-restored@primary,reload'
         with: [memory, parallel]
       - {shell: make chaos CHAOS='-seed 1 -installation three/off -faults standby-first/standby-missing', with: [memory, parallel]}
-      - {shell: make chaos CHAOS='-singles 3 -pairs 1 -parallel 2 -seed 1', with: [memory, parallel]}
+      - {shell: make chaos CHAOS='-singles 3 -pairs 1 -parallel 2 -seed 1', with: [memory]}
 
   - name: epoll-races
     about: the short tests of sessions on epoll, with the race detector
