@@ -52,7 +52,9 @@ func (s Site) SuitsBusy() bool {
 
 // DrawBusy returns count plans with busy rounds. No pair of a condition and a change recurs before all have occurred.
 func DrawBusy(seed uint64, count, rounds int) (plans []Plan) {
-	random, sites := rand.New(rand.NewPCG(seed, 3)), slices.DeleteFunc(All(), func(s Site) bool { return !s.SuitsBusy() })
+	// Five servers and the logins of ManySessions need more than two CPUs.
+	sites := slices.DeleteFunc(All(), func(s Site) bool { return !s.SuitsBusy() || s.Servers() > 3 })
+	random := rand.New(rand.NewPCG(seed, 3))
 	first, second := DrawFaults(random.Uint64(), len(conditions), conditions), DrawFaults(random.Uint64(), len(changes), changes)
 	for i := range count {
 		p := Plan{Site: pick(random, sites)}
