@@ -31,6 +31,16 @@ need() { # need CHECK PACKAGE...
 	$check || packages+=("$@")
 }
 
+# Debian's Node.js is too old, so this script does not install it.
+require_node() {
+	local found
+	found=$(node --version 2>/dev/null) || found=none
+	if ! [[ $found =~ ^v([0-9]+) ]] || [ "${BASH_REMATCH[1]}" -lt 26 ] || ! have npm; then
+		echo "install-deps: the tests need Node.js 26 or newer and npm in PATH (found Node.js: $found)" >&2
+		exit 1
+	fi
+}
+
 # Prints postgresql-15 if the distribution has it (Debian 12), and the distribution's default package otherwise.
 postgres_package() {
 	if apt-cache show postgresql-15 >/dev/null 2>&1; then echo postgresql-15; else echo postgresql; fi
@@ -67,8 +77,7 @@ case $1 in
 test | clients) # drivers
 	need "have python3" python3
 	need have_psycopg python3-psycopg
-	need "have node" nodejs
-	need "have npm" npm
+	require_node
 	;;
 esac
 case $1 in
@@ -117,8 +126,7 @@ frameworks)
 	need "test -e /usr/share/java/HikariCP.jar" libhikaricp-java
 	need "have_gem pg" ruby-pg
 	need "have_gem active_record" ruby-activerecord
-	need "have node" nodejs
-	need "have npm" npm
+	require_node
 	;;
 applications)
 	# The tests use the web servers of PHP and Ruby. micro-httpd and php-cgi keep apt from installing Apache.

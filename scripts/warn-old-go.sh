@@ -5,7 +5,7 @@ set -euo pipefail
 
 # Raise this version whenever `make release` reports a vulnerability in Go's standard library. It is not a toolchain
 # line in go.mod, because every other target would then download that Go.
-needed=go1.26.12
+needed=go1.27.5
 
 version=${1:?usage: scripts/warn-old-go.sh VERSION}
 if ! printf '%s\n' "$needed" "$version" | sort --version-sort --check=quiet; then

@@ -7,9 +7,9 @@ permissions:
 jobs:
   build:
     runs-on: ubuntu-latest
-    # The build installs Debian's packages, so it uses the image of ci.yml. That image has the newest Go 1.26.
+    # The build installs Debian's packages, so it uses the image of ci.yml. That image has the newest Go 1.27.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
     steps:
       - uses: actions/checkout@v5
         with:

@@ -14,7 +14,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
       - id: list
         run: echo "parts=$(make -s parts | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
   part:
@@ -26,13 +26,16 @@ jobs:
     runs-on: ubuntu-latest
     # The tests use Debian's packages, and create network namespaces and loop devices.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init --shm-size 2g
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # the upgrade tests build earlier releases
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory "$PWD"
       - if: contains(fromJSON('["helm", "conversion", "more-versions", "restores", "site"]'), matrix.part) || startsWith(matrix.part, 'major') || endsWith(matrix.part, 'lives')
         uses: mamba-org/setup-micromamba@v2

@@ -3,6 +3,8 @@ package agent
 import (
 	"crypto/tls"
 	"net"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
@@ -41,6 +43,34 @@ func TestWatchCertificate(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("with %s, the certificate is %s, want %s", options, got, want)
+		}
+	}
+}
+
+// TestReplicationRoleHasCertificate checks that the checks of pg_hba.conf know whether the role has a client certificate.
+func TestReplicationRoleHasCertificate(t *testing.T) {
+	ca, empty, home := fake.NewAuthority(t), t.TempDir(), t.TempDir()
+	cert, key := ca.Files("repl")
+	named := "sslcert=" + cert + " sslkey=" + key
+	defaults := filepath.Join(home, ".postgresql")
+	if err := os.Mkdir(defaults, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	ca.Issue("repl", filepath.Join(defaults, "postgresql.crt"), filepath.Join(defaults, "postgresql.key"))
+	for _, test := range []struct {
+		home, options string
+		want          bool
+	}{
+		{empty, "sslmode=require", false},
+		{empty, named, true},
+		{empty, named + " sslmode=disable", false},
+		{empty, named + " sslcertmode=disable", false},
+		{home, "sslmode=require", true},
+	} {
+		t.Setenv("HOME", test.home)
+		a := &Agent{cfg: Config{Replication: ReplicationConfig{Options: test.options}}}
+		if role, _ := a.roles(); role.Certificate != test.want {
+			t.Errorf("with %s and HOME=%s, Certificate is %t, want %t", test.options, test.home, role.Certificate, test.want)
 		}
 	}
 }

@@ -51,9 +51,7 @@ func (a *Agent) Defects(ctx context.Context) ([]cluster.Defect, error) {
 func (a *Agent) roles() (replication, monitor readiness.Role) {
 	r := a.cfg.Replication
 	replication = readiness.Role{User: r.User, Database: "postgres", Replication: true, Key: "agent.replication.user", PasswordFile: r.PasswordFile}
-	if cfg, err := libpq.ParseConfig("host=any user=any " + r.Options); err == nil && cfg.TLSConfig != nil {
-		replication.Certificate = len(cfg.TLSConfig.Certificates) > 0
-	}
+	replication.Certificate = libpq.OffersCertificate(r.Options)
 	if a.deps.Monitor != nil {
 		m := a.deps.Monitor()
 		monitor = readiness.Role{User: m.User, Database: m.Database, Key: "monitor.user", PasswordFile: m.PasswordFile, Certificate: m.Certificate}

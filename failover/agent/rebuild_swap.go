@@ -322,7 +322,7 @@ func (a *Agent) checkReplaceable() error {
 // checkSiblingDir returns an error if no base backup can be created next to dir and renamed to replace it.
 func (a *Agent) checkSiblingDir(dir string) error {
 	err := disk.CheckSibling(dir)
-	if refused, ok := errors.AsType[*disk.NoSiblingError](err); ok {
+	if refused, ok := errors.AsType[disk.NoSiblingError](err); ok {
 		return final("cannot create a base backup next to %s: %w; %s", dir, refused, a.inPlaceHint())
 	}
 	return err

@@ -5,6 +5,7 @@
 package libpq
 
 import (
+	"cmp"
 	"maps"
 	"os"
 	"regexp"
@@ -98,6 +99,17 @@ func Value(conninfo, keyword string) (value string) {
 
 // ClientCertificate returns the value of sslcert in a keyword/value connection string, or "" if it has none.
 func ClientCertificate(conninfo string) (path string) { return Value(conninfo, "sslcert") }
+
+// OffersCertificate reports whether a connection with these options has a client certificate: sslcert, or else libpq's
+// default file. The parsed configuration does not tell, because pgx loads the certificate during each handshake.
+func OffersCertificate(conninfo string) bool {
+	cfg, err := pgconn.ParseConfig("host=any user=any " + conninfo)
+	if err != nil || cfg.TLSConfig == nil || cfg.SSLCertMode == "disable" {
+		return false
+	}
+	_, err = os.Stat(cmp.Or(ClientCertificate(conninfo), os.ExpandEnv("$HOME/.postgresql/postgresql.crt")))
+	return err == nil
+}
 
 var receiverName = regexp.MustCompile(`(?:^| )(fallback_)?application_name=(.*?)(?: [a-z_]+=|$)`)
 

@@ -1,6 +1,6 @@
 module github.com/pgproxy/pgproxy/lb/pgquerytest
 
-go 1.26.0
+go 1.27.0
 
 replace github.com/pgproxy/pgproxy => ../..
 
@@ -12,5 +12,5 @@ require (
 
 require (
 	github.com/jackc/pgerrcode v0.0.0-20250907135507-afb5586c32a6 // indirect
-	golang.org/x/text v0.43.0 // indirect
+	golang.org/x/text v0.45.0 // indirect
 )

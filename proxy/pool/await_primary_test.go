@@ -165,7 +165,7 @@ func TestWaitForAPrimaryThenForAConnection(t *testing.T) {
 // accepting logins.
 func TestBackoffOfThePrimary(t *testing.T) {
 	for name, fail := range map[string]error{
-		"refused":  fmt.Errorf("connect: %w", &timeoutError{syscall.ECONNREFUSED}),
+		"refused":  fmt.Errorf("connect: %w", timeoutError{syscall.ECONNREFUSED}),
 		"starting": &pgwire.ServerError{Code: "57P03", Message: "the database system is starting up"},
 	} {
 		t.Run(name, func(t *testing.T) {

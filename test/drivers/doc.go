@@ -12,7 +12,7 @@
 //	go test ./test/drivers -run TestDirect
 //	go test ./test/drivers -run TestThroughProxy/psycopg -v
 //
-// The tests fail if a tool is missing. They need node, npm (which installs the packages in
+// The tests fail if a tool is missing. They need Node.js 26, npm (which installs the packages in
 // node/package-lock.json), Debian's /usr/bin/python3 with python3-psycopg, and PostgreSQL's client programs
 // in the same directory as the server.
 package drivers

@@ -16,7 +16,7 @@ func TestWarningAboutOldGo(t *testing.T) {
 		t.Fatalf("%s records no version, want a line needed=goX.Y.Z", script)
 	}
 	for version, want := range map[string]bool{
-		"go1.26rc1": true, "go1.26.0": true, "go1.26.8": true, "go1.26.8-X:nodwarf5": true,
+		"go1.26.12": true, "go1.27rc1": true, "go1.27.0": true, "go1.27.1": true, "go1.27.1-X:nodwarf5": true,
 		needed[1]: false, needed[1] + " X:nodwarf5": false, "go1.100.0": false,
 	} {
 		out, err := exec.CommandContext(t.Context(), script, version).CombinedOutput()

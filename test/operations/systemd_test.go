@@ -136,7 +136,7 @@ func TestPolkitRule(t *testing.T) {
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("node (Debian package nodejs): %v\n%s", err, stderr.String())
+		t.Fatalf("node: %v\n%s", err, stderr.String())
 	}
 	var answers []bool
 	if err := json.Unmarshal(out, &answers); err != nil || len(answers) != len(questions) {

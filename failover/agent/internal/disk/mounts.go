@@ -14,7 +14,7 @@ import (
 // NoSiblingError means that a directory is a mount point, or that its parent is not writable.
 type NoSiblingError struct{ error }
 
-func (e *NoSiblingError) Unwrap() error { return e.error }
+func (e NoSiblingError) Unwrap() error { return e.error }
 
 // CheckSibling returns an error if no directory can be created next to dir and renamed to replace it.
 func CheckSibling(dir string) error {
@@ -23,10 +23,10 @@ func CheckSibling(dir string) error {
 		return err
 	}
 	if itself {
-		return &NoSiblingError{errors.New("it is a mount point")}
+		return NoSiblingError{errors.New("it is a mount point")}
 	}
 	if err := unix.Access(filepath.Dir(dir), unix.W_OK|unix.X_OK); err != nil {
-		return &NoSiblingError{err}
+		return NoSiblingError{err}
 	}
 	return nil
 }
