@@ -20,6 +20,7 @@ func watchCertificate(w *certfile.Watch, backend string, config *tls.Config) {
 			w.Note(backend, s.VerifiedChains, nil)
 			return nil
 		}
+	case config.RootCAs == nil: // pgx verifies nothing, or with sslmode=verify-ca the host name as well
 	case config.VerifyPeerCertificate != nil: // sslmode=verify-ca, whose check in pgx does not reveal the chains
 		config.VerifyPeerCertificate = nil
 		config.VerifyConnection = func(s tls.ConnectionState) error {

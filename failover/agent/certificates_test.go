@@ -2,6 +2,8 @@ package agent
 
 import (
 	"crypto/tls"
+	"crypto/x509"
+	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -44,6 +46,23 @@ func TestWatchCertificate(t *testing.T) {
 		if got != want {
 			t.Errorf("with %s, the certificate is %s, want %s", options, got, want)
 		}
+	}
+}
+
+// TestSystemRootsNeedHostName checks that verify-ca without a root certificate verifies the host name. Anyone can get a
+// certificate that the system's roots accept.
+func TestSystemRootsNeedHostName(t *testing.T) {
+	t.Setenv("HOME", t.TempDir())
+	config := &tls.Config{Certificates: []tls.Certificate{fake.NewAuthority(t).Pair("stranger")}}
+	server := fake.NewServer(t, func(conn net.Conn) { _ = tls.Server(conn, config).Handshake() })
+	cfg, err := libpq.ParseConfig("host=db user=repl sslmode=verify-ca")
+	if err != nil {
+		t.Fatal(err)
+	}
+	watchCertificate(new(certfile.Watch), "h1", cfg.TLSConfig)
+	_, err = (&tls.Dialer{Config: cfg.TLSConfig}).DialContext(t.Context(), "tcp", server.Address)
+	if _, ok := errors.AsType[x509.HostnameError](err); !ok {
+		t.Errorf("the handshake returns %v, want a rejected host name", err)
 	}
 }
 
