@@ -673,7 +673,11 @@ suites:
     folders: failover $programs proxy/backend
     uses: $chaos
     steps:
-      - shell: make chaos CHAOS='-busy 3 -seed 1 -keep-going'
+      # This seed draws both synchronous and asynchronous replication. No seed draws five servers.
+      - shell: make chaos CHAOS='-busy 3 -seed 4 -keep-going'
+      - shell: >-
+          make chaos CHAOS='-seed 1 -installation five/strict/own-files
+          -faults slow-checkpoint+server-killed,slow-replay+host-lost,slow-recovery+recover'
 
   - name: slots
     about: logical slots through failovers, switchovers and rebuilds on PostgreSQL 17 and 18
