@@ -26,8 +26,7 @@ func (s *Server) openTCP(ctx context.Context) (net.Listener, error) {
 	return (&net.ListenConfig{}).Listen(ctx, "tcp", strings.Replace(s.cfg.Listen, "*:", ":", 1))
 }
 
-// tlsListener wraps accepted connections in TLS. The handshake runs during the first read, so it shares the
-// deadline of the first request's header.
+// tlsListener wraps accepted connections in TLS. net/http runs the handshake, with the timeout of a request's header.
 type tlsListener struct {
 	net.Listener
 	config func() *tls.Config // returns the current TLS configuration
@@ -43,7 +42,7 @@ func (l *tlsListener) Accept() (net.Conn, error) {
 	return &tlsConn{tls.Server(conn, l.config()), l.pgpool}, nil
 }
 
-// tlsConn hides a *tls.Conn from net/http, which would close a TLS connection that negotiated an ALPN
+// tlsConn hides the type *tls.Conn from net/http, which would close such a connection if it negotiated an ALPN
 // protocol other than HTTP.
 type tlsConn struct {
 	*tls.Conn

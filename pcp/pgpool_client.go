@@ -1,6 +1,7 @@
 package pcp
 
 import (
+	"context"
 	"crypto/tls"
 	"encoding/binary"
 	"errors"
@@ -25,15 +26,15 @@ func PgpoolError(severity, text string) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{'E'}, uint32(4+len(payload))), payload...)
 }
 
-// Read implements net.Conn. If the client is one of pgpool-II's pcp_* tools, Read sends it an error that
+// HandshakeContext is called by net/http. If the client is one of pgpool-II's pcp_* tools, it gets an error that
 // names the correct port. This mistake is likely because both protocols default to port 9898.
-func (c *tlsConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
+func (c *tlsConn) HandshakeContext(ctx context.Context) error {
+	err := c.Conn.HandshakeContext(ctx)
 	if other, ok := errors.AsType[tls.RecordHeaderError](err); ok && other.Conn != nil && string(other.RecordHeader[:]) == pgpoolHello {
 		_ = other.Conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 		_, _ = other.Conn.Write(PgpoolError("FATAL", pgpoolHint(c.pgpool)))
 	}
-	return n, err
+	return err
 }
 
 // pgpoolHint returns the message that directs a pcp_* tool to the right port. address is pcp.pgpool.listen,

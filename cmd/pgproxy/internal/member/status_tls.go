@@ -105,7 +105,7 @@ func withConn(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, conn)
 }
 
-// withTLS sets Request.TLS for a dualConn that uses TLS. net/http sets it only for a *tls.Conn.
+// withTLS sets Request.TLS for a dualConn that uses TLS. net/http sets it only if it runs the handshake.
 func withTLS(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c, ok := r.Context().Value(connKey{}).(*dualConn); ok {
