@@ -76,6 +76,11 @@ func newVirtualCluster(t *testing.T, in installation, rng *rand.Rand) *virtualCl
 		time.Sleep(c.upTo(300 * time.Millisecond))
 	}
 	c.awaitHealth()
+	// A healthy cluster may still lack these, because the leader first raises the format.
+	c.until("the settings and the sites are recorded", func() bool {
+		s := c.leader().State()
+		return s.MaxLoss != 0 && s.HasSites() == in.sites
+	})
 	for _, h := range c.hosts {
 		c.until("the virtual IP of "+h.name+" is known", func() bool { return h.State().Address(h.address) != nil })
 		h.propose(cluster.Command{Kind: cluster.KindHold, At: time.Now(), Address: h.address, Member: h.name, Reason: "test"})
