@@ -120,9 +120,11 @@ func (p *pass) bothAgentsReport(o *cluster.Operation) bool {
 // can continue. The parameter agents is how long the current phase may last before an agent that is not
 // reporting becomes such a reason.
 func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) string {
+	// Either phase can outlast an election. Only a checkpoint also waits for the end of a silence, because no client waits for it.
 	reportDue := p.awaitsReport(o.Old) || p.awaitsReport(o.Target)
-	if o.Phase == cluster.PhaseCheckpoint && reportDue {
-		agents = forever // a checkpoint can outlast an election or a silence
+	awaitsSilence := o.Phase == cluster.PhaseCheckpoint && reportDue
+	if p.in.justElected() || awaitsSilence {
+		agents = forever
 	}
 	if p.state.Shares(o.Old, o.Target) {
 		return p.whyNoDiskSwitchover(o, agents)
@@ -163,7 +165,13 @@ func (p *pass) memberError(backend string) string {
 	return ""
 }
 
+// allDrained reports whether no reachable member has a statement running on the primary for the operation id. A member
+// that has yet to report to a new leader may have one.
 func (p *pass) allDrained(id uint64) bool {
+	unheard := func(member string) bool { _, reported := p.in.Reports[member]; return !reported }
+	if p.in.justElected() && slices.ContainsFunc(p.in.Voters, unheard) {
+		return false
+	}
 	for _, member := range p.members() {
 		if r := p.in.Reports[member]; !r.Witness && p.in.present(member) && r.Drained != id {
 			return false

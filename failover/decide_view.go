@@ -31,6 +31,10 @@ func (in *Input) awaitsFirstReport(member string) bool {
 	return !reported && in.present(member)
 }
 
+// justElected reports whether the leader has led for less time than a member may take between two reports. The lack of
+// a report means little then.
+func (in *Input) justElected() bool { return in.Now.Sub(in.Since) < in.timers().Absent() }
+
 // goneAt returns the time at which a member counts as unreachable unless it reports again.
 func (in *Input) goneAt(member string) time.Time {
 	if r, ok := in.Reports[member]; ok {
