@@ -2,6 +2,7 @@ package netlab
 
 import (
 	"fmt"
+	"log"
 	"maps"
 	"net"
 	"net/netip"
@@ -28,6 +29,8 @@ const (
 	receiveBuffers = "4096 131072 1048576"
 	ipv4Header     = 20
 	mtu            = 1500
+	// longStall is the delay of a packet from which the router logs it. The members cannot tell it from a broken link.
+	longStall = 200 * time.Millisecond
 )
 
 // router delays the packets between sites, because not every kernel has netem. The switch's namespace routes them into
@@ -119,8 +122,13 @@ func (r *router) receive(inTransit chan<- packet) {
 
 func (r *router) deliver(inTransit <-chan packet) {
 	preferThread()
+	var reported time.Time
 	for p := range inTransit {
 		time.Sleep(time.Until(p.due))
+		if stalled := time.Since(p.due); stalled > longStall && p.due.After(reported) {
+			reported = time.Now()
+			log.Printf("netlab: the router between sites has stalled for %v", stalled.Round(time.Millisecond))
+		}
 		_, _ = r.device.Write(p.data) // fails only after stop
 	}
 }
