@@ -9,6 +9,6 @@ needed=go1.27.5
 
 version=${1:?usage: scripts/warn-old-go.sh VERSION}
 if ! printf '%s\n' "$needed" "$version" | sort --version-sort --check=quiet; then
-	echo "warning: the packages were built with $version, whose standard library has known vulnerabilities." >&2
+	echo "warning: the packages were built with $version, whose standard library may lack security fixes." >&2
 	echo "Before you install them in production, build them with: GOTOOLCHAIN=$needed make package" >&2
 fi
