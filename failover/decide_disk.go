@@ -188,6 +188,9 @@ func (p *pass) whyNoDiskSwitchover(o *cluster.Operation, agents time.Duration) s
 	if why := p.whyRuledOut(p.state.Backend(o.Target)); why != "" || p.timeInPhase() < agents {
 		return why
 	}
+	if p.agentReport(p.state.Backend(o.Old)) == nil {
+		return "the agent of " + o.Old + " does not report"
+	}
 	return p.whyCannotOwnDisk(p.state.Backend(o.Target))
 }
 
