@@ -77,7 +77,8 @@ func (p *pass) awaitedCatchUp(o *cluster.Operation) *cluster.CatchUp {
 	expired := c.Limited && began && overdue >= 0
 	dispensable := c.Optional && p.timeInPhase() >= optionalCatchUpWait
 	wanted := !expired && !dispensable && p.acceptedStandby() == ""
-	if receives && sends && wanted {
+	mayReceive := receives || p.in.yetToReport(b.Agent)
+	if mayReceive && sends && wanted {
 		return c
 	}
 	p.propose(cluster.Command{Kind: cluster.KindCatchUp})

@@ -15,10 +15,7 @@ const recoveryWait = 5 * time.Second
 // awaitsReport reports whether the agent of a server is merely silent, or has yet to report to a new leader.
 func (p *pass) awaitsReport(backend string) bool {
 	member := p.state.Backend(backend).Agent
-	if p.silent(member) {
-		return true
-	}
-	return member != "" && p.in.awaitsFirstReport(member)
+	return p.silent(member) || p.in.yetToReport(member)
 }
 
 // withoutProgress returns how much of a wait for a server has passed since its work last advanced.

@@ -120,7 +120,8 @@ func (p *pass) bothAgentsReport(o *cluster.Operation) bool {
 // can continue. The parameter agents is how long the current phase may last before an agent that is not
 // reporting becomes such a reason.
 func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) string {
-	// Either phase can outlast an election. Only a checkpoint also waits for the end of a silence, because no client waits for it.
+	// A new leader waits for first reports in both phases. The checkpoint phase also waits for a silent member, because no
+	// clients are queued yet.
 	reportDue := p.awaitsReport(o.Old) || p.awaitsReport(o.Target)
 	awaitsSilence := o.Phase == cluster.PhaseCheckpoint && reportDue
 	if p.in.justElected() || awaitsSilence {
@@ -168,8 +169,7 @@ func (p *pass) memberError(backend string) string {
 // allDrained reports whether no reachable member has a statement running on the primary for the operation id. A member
 // that has yet to report to a new leader may have one.
 func (p *pass) allDrained(id uint64) bool {
-	unheard := func(member string) bool { _, reported := p.in.Reports[member]; return !reported }
-	if p.in.justElected() && slices.ContainsFunc(p.in.Voters, unheard) {
+	if slices.ContainsFunc(p.in.Voters, p.in.yetToReport) {
 		return false
 	}
 	for _, member := range p.members() {

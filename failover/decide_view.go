@@ -35,6 +35,13 @@ func (in *Input) awaitsFirstReport(member string) bool {
 // a report means little then.
 func (in *Input) justElected() bool { return in.Now.Sub(in.Since) < in.timers().Absent() }
 
+// yetToReport reports whether a member has not reported to a leader that was just elected. It allows more time than
+// awaitsFirstReport, and suits a decision that would give up work in progress.
+func (in *Input) yetToReport(member string) bool {
+	_, reported := in.Reports[member]
+	return member != "" && !reported && in.justElected()
+}
+
 // goneAt returns the time at which a member counts as unreachable unless it reports again.
 func (in *Input) goneAt(member string) time.Time {
 	if r, ok := in.Reports[member]; ok {

@@ -30,7 +30,7 @@ func (t Timers) Absent() time.Duration { return max(minAbsence, t.Lease()*7/10) 
 
 // FirstReport returns how long a new leader waits for a member's first report, instead of Absent. The wait is short,
 // because every member reports as soon as it learns of the leader. That does not suit a member at another site,
-// whose new connection to the leader takes several long round trips.
+// whose new connection to the leader takes several long round trips. The leader gives up work in progress only after Absent.
 func (t Timers) FirstReport(otherSite bool) time.Duration {
 	if otherSite {
 		return t.Absent()

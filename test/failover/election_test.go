@@ -38,6 +38,9 @@ func TestSwitchoverOutlastsElection(t *testing.T) {
 		promoted <- err
 	}()
 	await.Until(t, "the switchover drains the primary", func(ctx context.Context) error {
+		if len(promoted) > 0 {
+			return await.Stop(errors.Join(<-promoted, errors.New("promote has ended, want it to wait for the transaction:\n"+output)))
+		}
 		status, err := bystander.Status(ctx)
 		if err != nil || status.Watchdog.Operation == nil {
 			return errors.Join(err, errors.New("status shows no operation"))
@@ -57,6 +60,7 @@ func TestSwitchoverOutlastsElection(t *testing.T) {
 	if err := leader.ThawMember(); err != nil {
 		t.Fatal(err)
 	}
+	await.True(t, "promote has ended", func() bool { return len(promoted) > 0 })
 	if err := <-promoted; err != nil {
 		t.Fatalf("promote %s: %v, want success:\n%s", target.Name, err, output)
 	}
