@@ -140,7 +140,7 @@ func TestFormKeepsData(t *testing.T) {
 	s.reinstall("h2", "h2")
 	s.reinstall("h1", "h1")
 	both(s.form+" --wait 10s", s.form+" --wait 10s", "pgproxy takeover")
-	h3.wantRefusal("pgproxy takeover --yes --accept-loss", "--ignore-stopped")
+	h3.refuses("pgproxy takeover --yes --accept-loss", "--ignore-stopped")
 	h3.run("pgproxy takeover --yes --accept-loss --ignore-stopped")
 	h3.awaitOutput("pgproxy status || true", "^primary h3 ")
 	s.all(func(_ string, m *machine) { m.run(s.form) })
