@@ -3,10 +3,13 @@ package failover
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -17,7 +20,8 @@ func TestSwitchoverOutlastsElection(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
 	ctx := t.Context()
-	in := start(ctx, t, rig.Options{Sections: "hold: {drain: 2s}\n"}) // less than an election takes
+	const drain = 2 * time.Second // less than an election takes
+	in := start(ctx, t, rig.Options{Sections: "hold: {drain: " + drain.String() + "}\n"})
 	var leader *rig.Host
 	await.True(t, "there is a leader", func() bool { leader = in.Leader(ctx); return leader != nil })
 	others := slices.DeleteFunc(slices.Clone(in.Hosts), func(h *rig.Host) bool { return h == leader })
@@ -31,6 +35,7 @@ func TestSwitchoverOutlastsElection(t *testing.T) {
 		t.Fatal(err)
 	}
 	var output string
+	beforeDrain := time.Now()
 	promoted := make(chan error, 1)
 	go func() {
 		var err error
@@ -41,15 +46,23 @@ func TestSwitchoverOutlastsElection(t *testing.T) {
 		if len(promoted) > 0 {
 			return await.Stop(errors.Join(<-promoted, errors.New("promote has ended, want it to wait for the transaction:\n"+output)))
 		}
+		asked := time.Now()
 		status, err := bystander.Status(ctx)
-		if err != nil || status.Watchdog.Operation == nil {
-			return errors.Join(err, errors.New("status shows no operation"))
+		if err != nil {
+			return err
+		}
+		if o := status.Watchdog.Operation; o == nil || o.Step == "checkpoint" {
+			beforeDrain = asked
+			return errors.New("the drain has not begun")
 		}
 		return await.Equal(status.Watchdog.Operation.Step, "drain")
 	})
 
 	if err := leader.FreezeMember(); err != nil {
 		t.Fatal(err)
+	}
+	if took := time.Since(beforeDrain); took >= drain {
+		late.Fatal(t, &late.Error{Bound: drain, Err: fmt.Errorf("the leader was frozen up to %v after the drain began", took)})
 	}
 	await.True(t, "another member leads", func() bool {
 		return slices.ContainsFunc(others, func(h *rig.Host) bool {
