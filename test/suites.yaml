@@ -291,7 +291,7 @@ suites:
       - test: test/failover
         skip: $two_hosts|$maintenance|^TestCables|^TestUpgrade|^TestProtectedSlot|^TestSites
         with: [memory]
-        flags: &clusters -parallel 5 # Each cluster uses about a quarter of a CPU.
+        flags: -parallel 4 # Five of these clusters at a time raise the load above 10 on two CPUs.
 
   - name: maintenance
     about: an operator changes the configuration, adds a host or restarts one
@@ -320,7 +320,10 @@ suites:
     needs: build deps-failover
     folders: $decisions $members
     steps:
-      - {test: test/failover, run: $two_hosts, with: [memory], flags: *clusters}
+      - test: test/failover
+        run: $two_hosts
+        with: [memory]
+        flags: &clusters -parallel 5 # Each cluster uses about a quarter of a CPU.
 
   - name: upgrades
     about: members of earlier releases next to new ones
