@@ -79,9 +79,10 @@ func (l *life) restore() {
 	l.powerCut()
 	l.until("the restore can continue", func() error { return l.succeeds(host, confirmed(1)+" --dry-run") })
 	if l.has("pgbackrest") {
-		// The command withholds the last WAL file of the newest version. An earlier version may have a higher timeline.
+		// The command withholds the last WAL file of the running version. An earlier version may have a higher timeline.
+		archive := fmt.Sprintf("/nfs/pgbackrest/archive/main/%d-*/*/", l.version)
 		l.sh(host, confirmed(1)+"; as_owner pgbackrest --stanza=main restore --target-timeline=current --recovery-option='restore_command="+
-			`test %f != '$(ls $(ls -dv /nfs/pgbackrest/archive/main/*/ | tail -n 1)*/ | grep -E '^\w{24}-' | sort | tail -n 1 | cut -c -24)' && pgbackrest --stanza=main archive-get %f %p'`)
+			`test %f != '$(ls `+archive+` | grep -E '^\w{24}-' | sort | tail -n 1 | cut -c -24)' && pgbackrest --stanza=main archive-get %f %p'`)
 		l.mustSay(host, p.step(3), "the first missing or damaged file is")
 		l.mustSay(host, "! "+confirmed(4), "add --accept-loss")
 	}
