@@ -266,7 +266,7 @@ suites:
   - name: robustness
     about: clients that stall, vanish, flood or send malformed messages
     stage: release
-    takes: 9m
+    takes: 5m
     needs: deps-test
     folders: proxy proxy/pool $sockets
     steps:
@@ -515,7 +515,7 @@ suites:
   - name: clients
     about: what four drivers see of failovers and switchovers
     stage: change
-    takes: 10m
+    takes: 2m
     needs: build deps-clients deps-failover
     folders: proxy proxy/session failover/agent
     steps:
@@ -607,7 +607,7 @@ suites:
   - name: lives
     about: four drawn servers and their lives, from init to the uninstallation
     stage: change
-    takes: 11m
+    takes: 8m
     needs: build lives-deps
     folders: $setup scripts/minor-update.sh
     steps:
@@ -663,7 +663,7 @@ suites:
   - name: power
     about: power cuts of all hosts that drop unsynced writes, with staggered and slow starts
     stage: change
-    takes: 18m
+    takes: 13m
     folders: $decisions $members $agent
     uses: $chaos
     steps:
@@ -710,7 +710,7 @@ suites:
   - name: extensions
     about: the functions of real extensions
     stage: change
-    takes: 2m
+    takes: 1m
     needs: build deps-test extensions-deps
     folders: lb proxy/internal/catalog scripts/postgres-extensions.sh failover/agent/internal/check
     steps:
@@ -759,7 +759,7 @@ suites:
   - name: connecting
     about: the snippets of docs/connecting.md, and their pools under overload, switchovers and crashes
     stage: change
-    takes: 3m
+    takes: 2m
     needs: build deps-frameworks
     folders: proxy/admission proxy/session proxy/pool
     steps:
