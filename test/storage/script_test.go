@@ -1,13 +1,16 @@
 package storage
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/datadriven"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -53,12 +56,18 @@ func play(t *testing.T, d disks) {
 			b.WriteByte('\n')
 		}
 		d.settle()
-		for _, host := range []string{"h1", "h2"} {
-			out, _ := d.run(host, "drbdsetup status r0 --verbose")
-			fmt.Fprintf(&b, "%s %s\n", host, brief(out))
-		}
-		return b.String()
+		return b.String() + states(d)
 	})
+}
+
+// states returns a line with the state of DRBD for each host.
+func states(d disks) string {
+	var b strings.Builder
+	for _, host := range []string{"h1", "h2"} {
+		out, _ := d.run(host, "drbdsetup status r0 --verbose")
+		fmt.Fprintf(&b, "%s %s\n", host, brief(out))
+	}
+	return b.String()
 }
 
 // brief reduces the output of drbdsetup status to the fields that the model and real DRBD print identically.
@@ -91,34 +100,49 @@ func (m model) settle()                { m.Notice(); m.Sync() }
 
 func TestModel(t *testing.T) { play(t, model{drbdpair.New()}) }
 
-type real struct{ *machines }
+type real struct {
+	*machines
+	isCut bool
+}
 
-func (r real) allow(host string, alone bool) {
+func (r *real) allow(host string, alone bool) {
 	r.must(host, fmt.Sprintf("echo %d >/run/fence", map[bool]int{false: 1, true: drbdpair.PeerOutdated}[alone]))
 }
 
-func (r real) write(host string) bool {
+func (r *real) write(host string) bool {
 	// A write to a suspended disk cannot be killed, so it is left running in the background.
 	_, code := r.run(host, `rm -f /run/written; (cd /; echo x >>/data/w && sync /data/w && touch /run/written) </dev/null >/dev/null 2>&1 &
 		i=0; until [ -e /run/written ]; do i=$((i+1)); [ $i -lt 15 ] || exit 1; sleep 0.1; done`)
 	return code == 0
 }
 
-func (r real) cut() {
+func (r *real) cut() {
 	r.lab("cut", "h1")
+	r.isCut = true
 	for _, h := range []string{"h1", "h2"} {
 		r.until(h, "! drbdadm cstate r0 | grep -q Connected")
 	}
 }
 
-func (r real) join() { r.lab("join", "h1") }
+func (r *real) join() {
+	r.lab("join", "h1")
+	r.isCut = false
+}
 
-// settle waits until DRBD's status is the same twice in a row and no resynchronization is running.
-func (r real) settle() {
-	for _, h := range []string{"h1", "h2"} {
-		r.must(h, `was=; i=0; until now=$(drbdadm status r0 2>&1 | grep -v done:); [ "$now" = "$was" ] && ! drbdadm status r0 | grep -q Inconsistent; do
-			was=$now; i=$((i+1)); [ $i -lt 30 ] || exit 1; sleep 1.2; done`)
-	}
+// settle waits until no connection or resynchronization is pending, and the states have stayed the same for as long
+// as DRBD needs to notice a silent peer. An unchanged state alone proves little: DRBD pauses between attempts to connect.
+func (r *real) settle() {
+	var last string
+	await.Until(r.t, "DRBD has settled", func(context.Context) error {
+		before, now := last, states(r)
+		last = now
+		willConnect := !r.isCut && strings.Count(now, "connection:Connecting") == 2
+		inHandshake := strings.Contains(now, "connection:Connected role:Unknown")
+		if willConnect || inHandshake || strings.Contains(now, "Inconsistent") {
+			return fmt.Errorf("got a transient state:\n%s", now)
+		}
+		return await.Equal(now, before)
+	}, await.Every(2500*time.Millisecond))
 }
 
 // TestRealPair checks that real DRBD produces the same results for the script as the model does.
@@ -130,5 +154,5 @@ func TestRealPair(t *testing.T) {
 			sed -i 's|"/bin/pgproxy fence-peer"|/etc/fence|' /etc/drbd.conf`)
 	}
 	m.must("h1", "drbdadm primary r0 && mkfs.ext4 -q /dev/drbd0 && drbdadm secondary r0")
-	play(t, real{m})
+	play(t, &real{machines: m})
 }
