@@ -207,7 +207,7 @@ chaos: build ## inject faults into drawn installations and check the safety rule
 	$(if $(CHAOS),,TMPDIR="$$(scripts/temporary-directory.sh)" $(RUNCHAOS) -singles 30 -pairs 12 -for 10m)
 
 docs: ## regenerate the reference pages of the manual
-	$(COMPILE) PGPROXY_UPDATE_DOCS=1 go test -vet=off -count=1 -run 'ReferencePage$$' ./cmd/pgproxy ./configs/... ./internal/diagnosis
+	$(COMPILE) PGPROXY_UPDATE_DOCS=1 go test -vet=off -count=1 -run 'ReferencePage$$' ./cmd/pgproxy ./configs/... ./internal/cluster/diagnosis
 
 .PHONY: site
 site: ## build the manual as a static site with search in bin/site

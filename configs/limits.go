@@ -6,7 +6,7 @@ import (
 	"github.com/goccy/go-yaml/lexer"
 	"github.com/goccy/go-yaml/token"
 
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 )
 
 // These limits on the YAML text are checked before the parser runs. The parser needs several hundred bytes

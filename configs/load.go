@@ -12,8 +12,8 @@ import (
 	"github.com/goccy/go-yaml/parser"
 
 	"github.com/pgproxy/pgproxy/failover"
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
-	"github.com/pgproxy/pgproxy/internal/textfile"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/backend"

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
 )
 
 // maxSocketPath is the maximum length of a Unix socket path in bytes: the size of Linux's sun_path without

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"unicode/utf8"
 
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 )
 
 // Secrets do not belong in the configuration file, but people put them there, and a typo can turn any part of

@@ -14,7 +14,7 @@ import (
 	"github.com/goccy/go-yaml/token"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/textfile"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // This file converts between the values of the shared configuration and the texts in which an operator writes them.

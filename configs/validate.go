@@ -11,7 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"

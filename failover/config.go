@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/patroni"
-	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // Mode is the value of failover.mode. It determines who promotes servers.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // assignAddresses assigns each virtual IP to a member that is fit to hold it (S8). A virtual IP for writes

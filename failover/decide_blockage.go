@@ -4,10 +4,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/planned"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/planned"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // A host can answer every probe and still be useless to a new client, because its network admits no new connection or no

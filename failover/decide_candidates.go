@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // candidate is a standby that is being considered for promotion, with the WAL position that it has reported.

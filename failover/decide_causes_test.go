@@ -9,10 +9,10 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
-	"github.com/pgproxy/pgproxy/internal/public"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/public"
 )
 
 // runScripts runs all scripts of TestDecide at a format level. It calls step with the position of each directive
@@ -35,7 +35,7 @@ func runScripts(t *testing.T, format int, step func(pos string, s *cluster.State
 
 // reword gives the text "reworded" to each code that which selects, until the test ends.
 func reword(t *testing.T, which func(cause.Code) bool) {
-	source, err := os.ReadFile("../internal/cause/codes.go")
+	source, err := os.ReadFile("../internal/cluster/cause/codes.go")
 	if err != nil {
 		t.Fatal(err)
 	}

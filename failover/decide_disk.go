@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diskowner"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // otherHost returns the backend with which b shares a DRBD disk, or nil if b is not on a DRBD disk.

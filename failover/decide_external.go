@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // This file has the steps for a cluster whose servers another tool or an operator promotes. They rely on

@@ -6,9 +6,9 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/planned"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/planned"
 )
 
 // switchoverPause is the time from the end of an operation to a switchover that the leader begins. It keeps a

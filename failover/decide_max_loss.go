@@ -1,8 +1,8 @@
 package failover
 
 import (
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // recordMaxLoss copies the leader's failover.max_loss into the State. It runs before any decision on a failover.

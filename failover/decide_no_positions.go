@@ -3,8 +3,8 @@ package failover
 import (
 	"slices"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // This file has the steps for servers that provide no WAL positions. Nothing then shows which of two primaries has

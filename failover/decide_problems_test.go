@@ -3,8 +3,8 @@ package failover
 import (
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // TestProblemsKeepTheirKindAsText checks that Apply recognizes the kind of each problem that the leader proposes at

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // recoveryWait is the least time that a primary gets for its crash recovery. Unlike a failover, a recovery needs no rewind.

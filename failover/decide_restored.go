@@ -3,8 +3,8 @@ package failover
 import (
 	"slices"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // quarantineRestoredPrimary takes the primary out of service if its agent or a probe has shown that a standby has

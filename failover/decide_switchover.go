@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // finishCheckpointPhase moves a switchover on to draining the primary, once the primary has written a

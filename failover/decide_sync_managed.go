@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // manageSyncStandbys chooses the primary's synchronous standbys according to failover.synchronous. One

@@ -1,8 +1,8 @@
 package failover
 
 import (
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // leftBehind reports whether a takeover has continued without the member on b's host, and that member has not

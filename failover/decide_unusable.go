@@ -7,9 +7,9 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // repeatWindow prevents repeated failovers. After a primary was replaced because it could not write or was

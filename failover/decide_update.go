@@ -3,9 +3,9 @@ package failover
 import (
 	"slices"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/planned"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/planned"
 )
 
 // restartUpdatedServers begins the next restart after a minor update, with a step of pgproxy restart. A failed attempt

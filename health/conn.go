@@ -11,9 +11,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgproxy/pgproxy/internal/exhaustion"
-	"github.com/pgproxy/pgproxy/internal/loginlog"
-	"github.com/pgproxy/pgproxy/internal/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/postgres/loginlog"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
 )
 
 // connector logs in to the backends for one purpose, and logs the failures unless log is nil.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cleantext"
-	"github.com/pgproxy/pgproxy/internal/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 )
 
 // A product with its own replication may refuse some WAL functions. The probe then uses none of them, because

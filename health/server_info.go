@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/libpq"
-	"github.com/pgproxy/pgproxy/internal/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
 )
 
 // serverInfo is the result of the probe query on one server. It is immutable.

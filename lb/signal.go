@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/signalsql"
+	"github.com/pgproxy/pgproxy/internal/postgres/signalsql"
 )
 
 // signals reports whether s has the form that signalsql.Parse accepts, and cannot call a user-defined function instead.

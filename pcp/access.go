@@ -9,9 +9,9 @@ import (
 	"os"
 	"strconv"
 
-	"github.com/pgproxy/pgproxy/internal/halfopen"
-	"github.com/pgproxy/pgproxy/internal/identity"
-	"github.com/pgproxy/pgproxy/internal/osuser"
+	"github.com/pgproxy/pgproxy/internal/host/osuser"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 )
 
 // These are the ALPN protocols (RFC 7301) that select the authentication method. With Protocol the client

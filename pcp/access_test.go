@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 

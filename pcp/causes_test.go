@@ -4,9 +4,9 @@ import (
 	"maps"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
 )
 
 // TestRewordedCauses checks that the API renders its text fields from the code, and that the fields which programs

@@ -9,8 +9,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // commandFunc runs one command through a client.

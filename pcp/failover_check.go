@@ -3,7 +3,7 @@ package pcp
 import (
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
 )
 
 // FailoverCheck says what would happen if the primary failed now.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
 )
 
 // pipes is an in-memory listener for use in a synctest bubble.

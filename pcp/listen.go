@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/unixsocket"
+	"github.com/pgproxy/pgproxy/internal/network/unixsocket"
 )
 
 // openUnix listens on the Unix socket with mode 0600. In addition, authenticate checks the user ID of each

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
 )
 
 // Node describes one backend for operators. It combines the cluster state with this member's latest probe.

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
-	"github.com/pgproxy/pgproxy/internal/public"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/public"
 )
 
 // Public returns a restricted copy of d for unauthenticated readers. It exposes no error texts and no client

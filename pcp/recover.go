@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/exhaustion"
-	"github.com/pgproxy/pgproxy/internal/planned"
+	"github.com/pgproxy/pgproxy/internal/cluster/planned"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
 )
 
 // Progress describes the progress of a rebuild.

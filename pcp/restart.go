@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/planned"
-	"github.com/pgproxy/pgproxy/internal/readiness"
+	"github.com/pgproxy/pgproxy/internal/cluster/planned"
+	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
 )
 
 const (

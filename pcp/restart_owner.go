@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // A run of pgproxy restart has one owner: the request that has begun it. The owner's member reports the run's ID, so the

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/planned"
+	"github.com/pgproxy/pgproxy/internal/cluster/planned"
 )
 
 // restartModel is a cluster that follows PostgreSQL's rule for the limits of standbys.

@@ -16,12 +16,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/halfopen"
-	"github.com/pgproxy/pgproxy/internal/identity"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 	"github.com/pgproxy/pgproxy/internal/notify"
-	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // These constants limit the resources that a client can use.

@@ -1,6 +1,6 @@
 package pcp
 
-import "github.com/pgproxy/pgproxy/internal/diagnosis"
+import "github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
 
 // Site describes a data center of the cluster, and what its loss would cost now.
 type Site struct {

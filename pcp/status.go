@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
-	"github.com/pgproxy/pgproxy/internal/public"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/public"
 )
 
 // Status describes a cluster at one time. pgproxy status, the status page, the metrics, /readyz, systemd and

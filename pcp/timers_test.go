@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // TestWaitsFitTheClient checks that a command that has waited for one slow election responds before its client gives up.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/pgproxy/pgproxy/internal/halfopen"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 )
 
 // Token checks requests for the operator token. The zero value has no token, and accepts no request. It is safe for

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
-	"github.com/pgproxy/pgproxy/internal/planned"
+	"github.com/pgproxy/pgproxy/internal/cluster/planned"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 const (

@@ -11,15 +11,15 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // BenchmarkBatch measures the round trip of one statement through a session to the primary, over loopback.
@@ -131,10 +131,10 @@ func BenchmarkEnvironment(b *testing.B) {
 	u.cluster.UpdateRouting()
 	for _, c := range []struct {
 		name, text, tag string
-		slot            session.Slot
+		slot            core.Slot
 	}{
-		{"read", "SELECT abalance FROM pgbench_accounts WHERE aid = 1234567;", "SELECT 1", session.Standby},
-		{"write", "UPDATE pgbench_accounts SET abalance = abalance + -2345 WHERE aid = 1234567;", "UPDATE 1", session.Primary},
+		{"read", "SELECT abalance FROM pgbench_accounts WHERE aid = 1234567;", "SELECT 1", core.Standby},
+		{"write", "UPDATE pgbench_accounts SET abalance = abalance + -2345 WHERE aid = 1234567;", "UPDATE 1", core.Primary},
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			text, tag := []byte(c.text), []byte(c.tag)
@@ -142,12 +142,12 @@ func BenchmarkEnvironment(b *testing.B) {
 			b.RunParallel(func(pb *testing.PB) {
 				s := &clientSession{upstream: u, cluster: u.cluster, client: testClient("u"), id: u.server.lastID.Add(1)}
 				e := newSessionEnv(s)
-				s.mu.core = session.New(e)
+				s.mu.core = core.New(e)
 				e.database.Catalog.Replace(lbtest.Catalog(lbtest.Schema{Tables: []string{"pgbench_accounts"}}), catalog.TrustUnwatched)
 				s.mu.servers[c.slot] = &attachedConn{serverConn: &pool.LeasedConn{BackendConn: &pool.BackendConn{Backend: "h2"}}}
 				for pb.Next() {
 					v := e.Classify(text)
-					if c.slot == session.Standby {
+					if c.slot == core.Standby {
 						e.CountRead(v, v, routing.Standby, routing.SimpleQuery)
 						e.Choose("", lb.ToAny)
 						e.ReadsOwnWrites()
@@ -159,7 +159,7 @@ func BenchmarkEnvironment(b *testing.B) {
 					e.Completed(c.slot, tag)
 					e.Mark()
 					e.Answered(c.slot)
-					if c.slot == session.Primary {
+					if c.slot == core.Primary {
 						e.NoteWrites([]lb.Tables{{Known: true, Buckets: []uint16{7}}})
 					}
 					s.clock.note(e.time(), stateActive, stateIdle, false)

@@ -9,10 +9,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cleantext"
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/notify"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/pool"

@@ -7,7 +7,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/admission"

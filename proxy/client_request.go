@@ -3,12 +3,12 @@ package proxy
 import (
 	"cmp"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/route"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // request returns the pool request that describes the server connections this client can use. The request is
@@ -31,7 +31,7 @@ func (c *client) request() *pool.Request {
 
 // setWants records in the pool request which session state the client's next server connection should
 // preferably have already, and whether the request is urgent.
-func (c *client) setWants(w session.Wants, urgent bool) {
+func (c *client) setWants(w core.Wants, urgent bool) {
 	r := c.request()
 	if next := r.LookingFor(w).Urgent(urgent); next != r {
 		c.poolRequest.Store(next)

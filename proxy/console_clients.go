@@ -14,7 +14,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/console"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 )

@@ -9,14 +9,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/internal/route"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // consoleRows returns the rows for one of PgBouncer's SHOW commands. docs/migrate-pgbouncer.md describes the
@@ -186,7 +186,7 @@ func (s *Server) consoleClientRows() (rows [][]any) {
 func (s *clientSession) anyServerConn() *pool.BackendConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for slot := session.Primary; slot <= session.Standby; slot++ {
+	for slot := core.Primary; slot <= core.Standby; slot++ {
 		if sv := s.mu.servers[slot]; sv != nil {
 			return sv.serverConn.BackendConn
 		}

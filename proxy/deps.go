@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/hostnames"
+	"github.com/pgproxy/pgproxy/internal/network/hostnames"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )

@@ -1,7 +1,7 @@
 // Package proxy is the data path of pgproxy. It runs client sessions on pooled server connections.
 //
 // Other packages make the decisions. The cluster state says which server is the primary and which servers are
-// up. Package lb classifies statements, and package session decides, without doing any I/O, how to handle
+// up. Package lb classifies statements, and package core decides, without doing any I/O, how to handle
 // each message. Package admission authenticates clients, and package backend logs in to the servers.
 // cmd/pgproxy creates a [Server] and calls [Server.Run].
 //
@@ -30,7 +30,7 @@
 //
 // # Terms
 //
-//   - The session core, or core, is a session's protocol state machine, session.Core.
+//   - The session core, or core, is a session's protocol state machine, core.Core.
 //   - A slot is one of the core's two places for a server connection, Primary and Standby.
 //   - A term (pool.PrimaryTerm) is a period in which one server is the primary and this member holds the
 //     lease on it.

@@ -3,7 +3,7 @@ package proxy
 import (
 	"github.com/jackc/pgerrcode"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 )
 
 // codeTransactionTimeout is the SQLSTATE transaction_timeout of PostgreSQL 17, which package pgerrcode does

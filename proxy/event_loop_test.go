@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/noring"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // TestRingForbidden checks that pgproxy falls back to epoll and logs the reason if io_uring is forbidden,
@@ -52,8 +52,8 @@ func TestLateWriteWithoutLease(t *testing.T) {
 	st := newFakeLeasedCluster(testState("h:1"))
 	l := &eventLoop{Loop: runLoop(t)}
 	s := &clientSession{}
-	var servers [session.Standby + 1]io.Reader
-	for slot, term := range map[session.Slot]*pool.PrimaryTerm{session.Primary: pool.NewPrimaryTerm("h1", 1, st, st), session.Standby: nil} {
+	var servers [core.Standby + 1]io.Reader
+	for slot, term := range map[core.Slot]*pool.PrimaryTerm{core.Primary: pool.NewPrimaryTerm("h1", 1, st, st), core.Standby: nil} {
 		server, client := tcpPair(t)
 		k, err := newSocket(l.Loop, client, term)
 		if err := errors.Join(err, server.SetDeadline(time.Now().Add(testPatience))); err != nil {
@@ -65,7 +65,7 @@ func TestLateWriteWithoutLease(t *testing.T) {
 		done := make(chan struct{})
 		l.Post(taskFunc(func() {
 			defer close(done)
-			for _, sv := range s.mu.servers[session.Primary:] {
+			for _, sv := range s.mu.servers[core.Primary:] {
 				sv.queue = []byte(text)
 			}
 			l.deferred = []*clientSession{s}
@@ -77,7 +77,7 @@ func TestLateWriteWithoutLease(t *testing.T) {
 	turn("BEGIN;")
 	st.lapse()
 	turn("COMMIT;")
-	for slot, want := range map[session.Slot]string{session.Primary: "BEGIN;", session.Standby: "BEGIN;COMMIT;"} {
+	for slot, want := range map[core.Slot]string{core.Primary: "BEGIN;", core.Standby: "BEGIN;COMMIT;"} {
 		_ = s.mu.servers[slot].sock.Close()
 		if got, err := io.ReadAll(servers[slot]); string(got) != want || err != nil {
 			t.Errorf("server %d has %q, %v; want %q", slot, got, err, want)

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/backend"
 	"github.com/pgproxy/pgproxy/proxy/pool"

@@ -12,18 +12,18 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // A session is read-only if its client connected to listen.read_only or to the virtual IP for reads, or if
 // its route is read-only. All its statements run on one server. That server is a standby within balance.max_lag. While no such standby
 // exists, it is the primary, unless the configuration forbids that fallback. Either way, the session's state
-// machine holds the connection in the slot session.Primary.
+// machine holds the connection in the slot core.Primary.
 //
 // The session moves to another server when its standby stops serving reads, or when it is on the primary and
 // a standby becomes available.
@@ -179,7 +179,7 @@ func (s *clientSession) avoidReadOnlyServer(name string) {
 // read-only session starts.
 func (s *clientSession) firstReadOnlyServer(ctx context.Context) (first startState, err error) {
 	err = s.tryReadOnlyServers(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
-		first, err = s.startOn(ctx, session.Primary, b)
+		first, err = s.startOn(ctx, core.Primary, b)
 		return err
 	})
 	return first, err
@@ -189,19 +189,19 @@ func (s *clientSession) firstReadOnlyServer(ctx context.Context) (first startSta
 // session, as soon as nothing is running there. It also handles a pause and the promotion of the session's
 // standby. s.mu must be held.
 func (s *clientSession) recheckReadOnlyServer(state *cluster.State) {
-	core := s.mu.core
+	machine := s.mu.core
 	blocked := false
-	if sv := s.mu.servers[session.Primary]; sv != nil {
+	if sv := s.mu.servers[core.Primary]; sv != nil {
 		standbys := s.readOnlyStandbys(s.cluster.Routing.Load())
 		primary := sv.toPrimary()
 		promoted := !primary && state.Primary == sv.serverConn.Backend
 		blocked = (primary || promoted) && state.PrimaryBlocked()
-		core.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.serverConn.Backend)
+		machine.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.serverConn.Backend)
 		fallsBack := primary && !blocked && len(standbys) == 0 && !s.upstream.server.cfg.Load().standbysOnly(s.client)
 		if stays := hasStandby(standbys, sv.serverConn.Backend) || fallsBack; !stays {
-			core.SetDraining(true)
+			machine.SetDraining(true)
 		}
-		if promoted && (core.KeepsIdle() || core.OnPrimary()) {
+		if promoted && (machine.KeepsIdle() || machine.OnPrimary()) {
 			s.keepPromoted(sv)
 		}
 	}
@@ -215,24 +215,24 @@ func (s *clientSession) recheckReadOnlyServer(state *cluster.State) {
 // onPrimary reports whether the session has an unfinished batch or transaction on the primary. s.mu must be
 // held.
 func (s *clientSession) onPrimary() bool {
-	sv := s.mu.servers[session.Primary]
+	sv := s.mu.servers[core.Primary]
 	return s.mu.core.OnPrimary() && (!s.client.readOnly || sv != nil && sv.toPrimary())
 }
 
-// effectiveSlot returns session.Primary or session.Standby according to the actual role of the server in
+// effectiveSlot returns core.Primary or core.Standby according to the actual role of the server in
 // slot. The result differs from slot only for a read-only session, which keeps even a standby in the slot
-// session.Primary. s.mu must be held.
-func (s *clientSession) effectiveSlot(slot session.Slot) session.Slot {
+// core.Primary. s.mu must be held.
+func (s *clientSession) effectiveSlot(slot core.Slot) core.Slot {
 	// Use the client's record of its last server, because the connection may have been released already.
 	if s.client.readOnly && s.client.lastServer.standby {
-		return session.Standby
+		return core.Standby
 	}
 	return slot
 }
 
 // primaryBlocked reports whether slot refers to the primary and the cluster state forbids new work there.
-func (s *clientSession) primaryBlocked(slot session.Slot) bool {
-	return slot == session.Primary && !s.client.readOnly && s.cluster.State().PrimaryBlocked()
+func (s *clientSession) primaryBlocked(slot core.Slot) bool {
+	return slot == core.Primary && !s.client.readOnly && s.cluster.State().PrimaryBlocked()
 }
 
 // ReadOnlyAddr returns the address of listen.read_only, or nil if that is not configured. It must not be

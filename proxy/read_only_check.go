@@ -3,8 +3,8 @@ package proxy
 import (
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 const (
@@ -29,7 +29,7 @@ type readOnlyWait struct {
 // CheckReadOnly decides whether the primary may run a query string for a read-only session. A query whose
 // check depends on the catalog waits for a reload if the catalog is outdated, or may be missing a new object
 // that the query names.
-func (e *sessionEnv) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
+func (e *sessionEnv) CheckReadOnly(sql []byte) core.ReadOnlyCheck {
 	// Read the number of completed loads before the catalog, so that the catalog is at least as new as that
 	// count.
 	readings := e.database.Catalog.Loads()
@@ -45,9 +45,9 @@ func (e *sessionEnv) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
 	current := known.Catalog != nil && (!doubtful || w != nil && readings >= w.loads)
 	switch {
 	case (current || !v.Evaluates) && v.StaysReadOnly(sql, e.settings):
-		return session.ReadOnlyProven
+		return core.ReadOnlyProven
 	case current || !v.Evaluates:
-		return session.ReadOnlyUnproven
+		return core.ReadOnlyUnproven
 	case w == nil:
 		s := e.session
 		e.catalogWait = &readOnlyWait{
@@ -57,8 +57,8 @@ func (e *sessionEnv) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
 	case e.time() < w.until:
 		w.retry.Reset(readOnlyRetry)
 	default:
-		return session.ReadOnlyNoCatalog
+		return core.ReadOnlyNoCatalog
 	}
 	e.database.Catalog.RecheckAfterLoad(e)
-	return session.ReadOnlyPending
+	return core.ReadOnlyPending
 }

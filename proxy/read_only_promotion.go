@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // In PostgreSQL, sessions on a standby survive its promotion. A read-only session that needs its connection,
@@ -35,7 +35,7 @@ func (s *clientSession) keepPromoted(sv *attachedConn) {
 	case err == nil && term != nil:
 		sv.awaitsLease, s.client.lastServer.standby = false, false
 		if !sv.sock.joinTerm(term) {
-			s.serverLost(session.Primary, sv)
+			s.serverLost(core.Primary, sv)
 		}
 	case !sv.awaitsLease && !s.over():
 		sv.awaitsLease = true
@@ -47,7 +47,7 @@ func (s *clientSession) keepPromoted(sv *attachedConn) {
 // awaitsLease reports whether the client's input is held back until this member gets the lease on the
 // session's promoted standby, or gets it back after a suspension. s.mu must be held.
 func (s *clientSession) awaitsLease() bool {
-	sv := s.mu.servers[session.Primary]
+	sv := s.mu.servers[core.Primary]
 	return sv != nil && (sv.awaitsLease || s.mu.suspension.active && sv.toPrimary() && s.mu.core.ClientOnPrimary())
 }
 
@@ -72,7 +72,7 @@ func (s *clientSession) awaitLease(ctx context.Context) {
 		case <-timeout.C:
 			s.update(func() {
 				if s.awaitsLease() {
-					s.serverLost(session.Primary, s.mu.servers[session.Primary])
+					s.serverLost(core.Primary, s.mu.servers[core.Primary])
 				}
 			})
 			return

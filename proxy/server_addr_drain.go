@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/halfopen"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 )
 

@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/internal/route"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // routes is the immutable routing configuration of a Server.
@@ -201,7 +201,7 @@ func endWithin(sessions []*clientSession, timeout time.Duration) {
 	}
 	for _, cs := range sessions {
 		cs.end(func() *pgError {
-			if cs.mu.core.Busy() == session.Primary {
+			if cs.mu.core.Busy() == core.Primary {
 				return errReroutedUnknown
 			}
 			return errRouteChanged

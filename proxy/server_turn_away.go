@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 const siteCut = "pgproxy: this site cannot reach the primary"
@@ -58,7 +58,7 @@ func (s *clientSession) siteCutError() *pgError {
 	switch {
 	case s.over() || s.mu.core.Closed():
 		return nil
-	case s.mu.core.Busy() == session.Primary:
+	case s.mu.core.Busy() == core.Primary:
 		return errSiteCutUnknown
 	}
 	return errSiteCut

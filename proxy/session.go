@@ -6,13 +6,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// clientSession is the I/O driver for one client's session.Core, the protocol state machine that this package
+// clientSession is the I/O driver for one client's core.Core, the protocol state machine that this package
 // calls "the core". It owns the sockets and goroutines of the session, and serializes all calls into the
 // core. Event loops do the reading and writing (session_input.go, session_output.go). No lock is held during
 // blocking I/O.
@@ -37,9 +37,9 @@ type clientSession struct {
 
 	mu struct {
 		sync.Mutex
-		core    *session.Core
+		core    *core.Core
 		client  outbound
-		servers [session.Standby + 1]*attachedConn
+		servers [core.Standby + 1]*attachedConn
 		ctx     context.Context // canceled when the session ends; created on first use
 		cancel  context.CancelCauseFunc
 		spawned int // number of goroutines and pool waits that must finish before the session is done
@@ -48,7 +48,7 @@ type clientSession struct {
 		// earlier.
 		progress      bool
 		stage         sessionStage
-		attaching     session.Slot            // slot for which a connection is being acquired, or None
+		attaching     core.Slot               // slot for which a connection is being acquired, or None
 		cancelAttach  context.CancelCauseFunc // cancels the acquisition for the slot in attaching
 		attachStopped error                   // the cause that stopAttach has given to that acquisition, or nil
 		// visibilityRequest is the sequence number of the last check that was submitted to the
@@ -116,7 +116,7 @@ func (s *stateValue) store(state sessionState) {
 type attachedConn struct {
 	outbound
 	quietSince int64 // monotonic time of the last data from the server, or of the end of a stall
-	slot       session.Slot
+	slot       core.Slot
 	serverConn *pool.LeasedConn
 	pinned     bool // true if the session keeps the connection between transactions
 	unread     bool // true if the session core has not consumed all bytes from the server
@@ -133,7 +133,7 @@ func (u *Upstream) newSession(ctx context.Context, c *client) *clientSession {
 	u.served.Add(1)
 	s.cond.L, s.asOwner = &s.mu, s
 	s.env = newSessionEnv(s)
-	s.mu.core = session.New(s.env)
+	s.mu.core = core.New(s.env)
 	return s
 }
 
@@ -227,15 +227,15 @@ func (s *clientSession) wakeAll() {
 func (s *clientSession) noteState() {
 	was := s.state.Load()
 	s.noteHeld()
-	if sv := s.mu.servers[session.Primary]; sv != nil && sv.pinned != s.mu.core.Pinned() {
+	if sv := s.mu.servers[core.Primary]; sv != nil && sv.pinned != s.mu.core.Pinned() {
 		sv.pinned = !sv.pinned
 		s.cluster.Pools.SetKept(sv.serverConn, sv.pinned)
 	}
 	inTransaction := s.mu.core.InTransaction()
 	switch {
-	case s.mu.core.Busy() != session.None:
+	case s.mu.core.Busy() != core.None:
 		s.state.store(stateActive)
-	case s.mu.core.RequestedSlot() == session.Primary, s.mu.core.Queued(), s.holdsUnseenInput():
+	case s.mu.core.RequestedSlot() == core.Primary, s.mu.core.Queued(), s.holdsUnseenInput():
 		s.state.store(stateQueued)
 	case inTransaction, s.mu.core.OnPrimary(): // a pipeline without Sync is an open implicit transaction
 		s.state.store(stateInTransaction)

@@ -6,20 +6,20 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // applyRequests carries out what the session's state machine has requested, other than writes: for example,
 // releasing and acquiring server connections. If an idle connection could be attached at once, it returns
-// that connection's slot, and otherwise session.None. s.mu must be held.
-func (s *clientSession) applyRequests() (placed session.Slot) {
+// that connection's slot, and otherwise core.None. s.mu must be held.
+func (s *clientSession) applyRequests() (placed core.Slot) {
 	want := s.mu.core.Requests()
 	for _, d := range want.Released {
 		if sv := s.mu.servers[d.Slot]; sv != nil {
@@ -27,7 +27,7 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 			s.release(sv, d)
 		}
 	}
-	if want.Conn.Slot != session.None && s.mu.attaching == session.None && !s.over() && !s.mu.core.Closed() {
+	if want.Conn.Slot != core.None && s.mu.attaching == core.None && !s.over() && !s.mu.core.Closed() {
 		if s.client.transactionMode {
 			s.client.setWants(s.mu.core.Wants(), s.mu.core.Signals())
 		}
@@ -62,7 +62,7 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 }
 
 // fillSlot attaches a server connection to the session in the given slot. s.mu must be held.
-func (s *clientSession) fillSlot(slot session.Slot, serverConn *pool.LeasedConn) {
+func (s *clientSession) fillSlot(slot core.Slot, serverConn *pool.LeasedConn) {
 	conn := serverConn.Owner.(*connExtras)
 	sv := &conn.attached
 	s.client.lastServer.backend, s.client.lastServer.pid, s.client.lastServer.standby = serverConn.Backend, serverConn.PID, serverConn.Term == nil
@@ -77,7 +77,7 @@ func (s *clientSession) fillSlot(slot session.Slot, serverConn *pool.LeasedConn)
 	if serverConn.Defaults != nil {
 		defaults = serverConn.Defaults.Params
 	}
-	s.mu.core.Attach(slot, session.Attachment{
+	s.mu.core.Attach(slot, core.Attachment{
 		Defaults: defaults, Backend: serverConn.Backend, ID: serverConn.ID, Fresh: serverConn.Fresh, Writable: serverConn.Term != nil, Server: serverConn.Started, State: serverConn.State,
 		Uses: serverConn.Uses, PID: serverConn.PID, Name: conn.appName, Restores: s.client.settingsToRestore(serverConn.BackendConn),
 	})
@@ -101,7 +101,7 @@ var errRerouted = errors.New("another server may serve the session")
 
 // beginAttach starts a goroutine that acquires a connection for slot. w is the session's existing entry in
 // the pool's queue, or nil. s.mu must be held.
-func (s *clientSession) beginAttach(slot session.Slot, backend string, w *pool.Waiter) {
+func (s *clientSession) beginAttach(slot core.Slot, backend string, w *pool.Waiter) {
 	ctx, stop := context.WithCancelCause(s.context())
 	s.mu.attaching, s.mu.cancelAttach = slot, stop
 	s.wakeAll()
@@ -138,7 +138,7 @@ func (s *clientSession) stopAttach(why error) bool {
 }
 
 // attach acquires the server connection that the session core has requested and puts it into slot. It blocks.
-func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend string, w *pool.Waiter) {
+func (s *clientSession) attach(ctx context.Context, slot core.Slot, backend string, w *pool.Waiter) {
 	var serverConn *pool.LeasedConn
 	var err error
 	if w == nil {
@@ -154,7 +154,7 @@ func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend s
 			// a pause or switchover may have started during the wait
 			unwanted = errors.Is(why, errCanceled) || errors.Is(why, errRerouted) || departure.Canceled(ctx) || s.primaryBlocked(slot)
 			if placed = !unwanted && !s.over() && !s.mu.core.Closed(); placed {
-				s.mu.attaching = session.None
+				s.mu.attaching = core.None
 				s.fillSlot(slot, serverConn)
 				s.noteProgress()
 				s.flush()
@@ -174,12 +174,12 @@ func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend s
 
 // attachEnded handles an attempt to acquire a server connection that produced no usable one. err is the
 // reason, or nil if a connection was acquired but is no longer wanted. s.mu must be held.
-func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, backend string, err error) {
+func (s *clientSession) attachEnded(ctx context.Context, slot core.Slot, backend string, err error) {
 	canceled, rerouted := errors.Is(context.Cause(ctx), errCanceled), errors.Is(context.Cause(ctx), errRerouted)
 	if err == nil && canceled {
 		err = errCanceled
 	}
-	s.mu.attaching, s.mu.attachStopped = session.None, nil
+	s.mu.attaching, s.mu.attachStopped = core.None, nil
 	if since := s.io.waitsSince.Swap(0); since != 0 {
 		s.logPoolTimeout(err, time.Duration(monotonic.Now()-since))
 	}
@@ -191,7 +191,7 @@ func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, back
 		s.mu.core.End(s.accountReplaced().Encode(pgwire.SeverityFatal))
 	default:
 		s.upstream.log.Debug("could not get a server connection for a client session", "slot", slot.String(), "session", s.id, "error", err)
-		if slot == session.Standby && !canceled {
+		if slot == core.Standby && !canceled {
 			s.env.avoid(backend)
 		}
 		s.mu.core.AttachFailed(slot, errorResponse(err))
@@ -202,7 +202,7 @@ func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, back
 
 // attachIdle attaches an idle pooled connection without waiting, and reports whether it found a suitable one.
 // s.mu must be held.
-func (s *clientSession) attachIdle(want session.ConnRequest) bool {
+func (s *clientSession) attachIdle(want core.ConnRequest) bool {
 	b := s.backendFor(want)
 	if b == nil {
 		return false
@@ -225,19 +225,19 @@ func (s *clientSession) attachIdle(want session.ConnRequest) bool {
 // previous connection, which the method emit must release first.
 func (s *clientSession) attachRequested() bool {
 	want := s.mu.core.Requests().Conn
-	return want.Slot != session.None && s.mu.servers[want.Slot] == nil && s.mu.attaching == session.None && !s.over() && s.attachIdle(want)
+	return want.Slot != core.None && s.mu.servers[want.Slot] == nil && s.mu.attaching == core.None && !s.over() && s.attachIdle(want)
 }
 
 // backendFor returns the server from which the requested connection can be acquired on the event loop,
 // without blocking. It returns nil if a goroutine must handle the request instead. That is the case in
 // session mode, if one specific connection is wanted, or if the cluster state has no suitable server that
 // accepts new work. s.mu must be held.
-func (s *clientSession) backendFor(want session.ConnRequest) *cluster.Backend {
+func (s *clientSession) backendFor(want core.ConnRequest) *cluster.Backend {
 	state := s.cluster.State()
 	if want.Exact || !s.client.transactionMode {
 		return nil
 	}
-	if want.Slot == session.Primary {
+	if want.Slot == core.Primary {
 		if s.client.readOnly {
 			return s.readOnlyServer()
 		}
@@ -270,13 +270,13 @@ func (s *clientSession) acquireExact(ctx context.Context) *pool.LeasedConn {
 
 // acquire blocks until it has a server connection whose leftover state is compatible with the session. w is
 // the session's existing place in the pool's queue, or nil.
-func (s *clientSession) acquire(ctx context.Context, slot session.Slot, backend string, w *pool.Waiter) (serverConn *pool.LeasedConn, err error) {
+func (s *clientSession) acquire(ctx context.Context, slot core.Slot, backend string, w *pool.Waiter) (serverConn *pool.LeasedConn, err error) {
 	switch {
 	case s.client.readOnly:
 		serverConn, err = s.acquireReadOnly(ctx, w)
 	case w != nil:
 		serverConn, err = w.Wait(ctx)
-	case slot == session.Primary:
+	case slot == core.Primary:
 		serverConn, err = s.cluster.Pools.AcquirePrimary(ctx, s.client.request())
 	default:
 		serverConn, err = s.acquireStandby(ctx, backend)
@@ -315,7 +315,7 @@ type poolWait struct {
 
 // enqueue puts the session into the pool's queue, where it waits without a goroutine. It returns false if
 // that is not possible, and the caller must then acquire the connection in a goroutine.
-func (s *clientSession) enqueue(want session.ConnRequest) bool {
+func (s *clientSession) enqueue(want core.ConnRequest) bool {
 	b := s.backendFor(want)
 	if b == nil {
 		return false
@@ -359,7 +359,7 @@ func (s *clientSession) attachAcquired(l *eventLoop) {
 	s.mu.spawned--
 	w, slot := s.io.poolWait.w, s.mu.attaching
 	wanted := s.io.poolWait.cancelCause == nil && !s.mu.core.Closed() && !s.primaryBlocked(slot)
-	serverConn, ok := w.Take(func(left *session.ConnState) bool { return wanted && s.mu.core.Suits(left) })
+	serverConn, ok := w.Take(func(left *core.ConnState) bool { return wanted && s.mu.core.Suits(left) })
 	if !ok {
 		s.io.poolWait.w = nil // the goroutine owns the waiter from here on
 		s.beginAttach(slot, s.io.poolWait.backend, w)
@@ -368,30 +368,30 @@ func (s *clientSession) attachAcquired(l *eventLoop) {
 		}
 		return
 	}
-	s.mu.attaching = session.None
+	s.mu.attaching = core.None
 	s.fillSlot(slot, serverConn)
 	s.noteProgress()
 	s.emit(&l.outputs, nil)
 }
 
 // HasWaiters reports whether another session is waiting for a connection like the one in slot.
-func (e *sessionEnv) HasWaiters(slot session.Slot) bool {
+func (e *sessionEnv) HasWaiters(slot core.Slot) bool {
 	sv := e.session.mu.servers[slot]
 	return sv != nil && e.cluster.Pools.Awaited(sv.serverConn)
 }
 
 // release returns a detached connection to the pool, or closes it if it cannot be reused. This can happen
 // immediately, because no other goroutine reads or writes the connection.
-func (s *clientSession) release(sv *attachedConn, left session.Detachment) {
+func (s *clientSession) release(sv *attachedConn, left core.Detachment) {
 	s.flushDeferredTo(&sv.outbound)
 	sv.sock.owner.Store(nil)
 	unread := sv.unread || sv.state != writeReady || len(sv.sock.unread) > 0 || len(sv.sock.held) > 0
 	sv.sock.unread = nil
 	serverConn := sv.serverConn
 	switch {
-	case left.Disposal == session.Abandon:
+	case left.Disposal == core.Abandon:
 		serverConn.Abandon()
-	case left.Disposal == session.Finish, s.mu.departure.shut == sv.slot:
+	case left.Disposal == core.Finish, s.mu.departure.shut == sv.slot:
 		// Terminate keeps the server from logging a lost client. Its bytes must not complete a partial message.
 		if sv.state == writeReady && s.mu.core.Busy() != sv.slot {
 			_, _ = sv.sock.Write(pgwire.AppendEmpty(nil, pgwire.Terminate))

@@ -1,7 +1,7 @@
 package proxy
 
 import (
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 )
 

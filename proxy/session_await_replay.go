@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/consistency"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // maxSampleWait is how long a read waits for evidence that a standby has replayed everything the session has
@@ -58,7 +58,7 @@ func (s *clientSession) beginSampleWait() {
 	w := &s.mu.sampleWait
 	if w.since == 0 {
 		w.since, w.timeout = monotonic.Now(), maxSampleWait
-		if s.mu.servers == ([session.Standby + 1]*attachedConn{}) && s.env.LongPoolWait("") {
+		if s.mu.servers == ([core.Standby + 1]*attachedConn{}) && s.env.LongPoolWait("") {
 			w.timeout = maxSampleWaitPoolBusy
 		}
 		w.mark, w.lateAfter = s.env.Mark(), maxSampleWait
@@ -76,7 +76,7 @@ func (s *clientSession) beginSampleWait() {
 // s.mu must be held.
 func (s *clientSession) endSampleWait() {
 	w, standby := &s.mu.sampleWait, s.env.awaitedStandby
-	if sv := s.mu.servers[session.Standby]; standby == "" && sv != nil {
+	if sv := s.mu.servers[core.Standby]; standby == "" && sv != nil {
 		standby = sv.serverConn.Backend // the read is in a transaction there
 	}
 	if now := monotonic.Now(); standby != "" && s.env.ReadsAllWrites() && now-w.since >= int64(w.lateAfter) {

@@ -3,9 +3,9 @@ package proxy
 import (
 	"context"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // BeginCancel implements cancel.Target.
@@ -15,7 +15,7 @@ func (s *clientSession) BeginCancel() (serverConn *pool.LeasedConn, mayCommit bo
 	s.flushDeferred() // the statement must reach the server before it can be canceled
 	slot := s.mu.core.Busy()
 	if sv := s.mu.servers[slot]; sv != nil && sv.serverConn.BeginCancel() {
-		return sv.serverConn, slot == session.Primary && s.mu.core.MayCommit()
+		return sv.serverConn, slot == core.Primary && s.mu.core.MayCommit()
 	}
 	return nil, false
 }
@@ -33,7 +33,7 @@ func (s *clientSession) CancelWaiting(ctx context.Context) (canceled bool) {
 		s.wakeAll()
 	})()
 	s.locked(func() {
-		for ctx.Err() == nil && !s.over() && !s.mu.core.Closed() && (s.mu.core.AwaitsServer() || s.holdsUnseenInput() && s.mu.core.Busy() == session.None || s.suspendsOutput()) {
+		for ctx.Err() == nil && !s.over() && !s.mu.core.Closed() && (s.mu.core.AwaitsServer() || s.holdsUnseenInput() && s.mu.core.Busy() == core.None || s.suspendsOutput()) {
 			switch {
 			case s.mu.core.Queued():
 				s.env.abandonVacancy()
@@ -42,8 +42,8 @@ func (s *clientSession) CancelWaiting(ctx context.Context) (canceled bool) {
 				s.flush()
 				canceled = true
 				return
-			case s.mu.attaching != session.None:
-				if s.stopAttach(errCanceled) && s.mu.attaching == session.Primary {
+			case s.mu.attaching != core.None:
+				if s.stopAttach(errCanceled) && s.mu.attaching == core.Primary {
 					canceled = true
 					return
 				}

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // Choose picks the server for a read. attached is the standby to which the session is already connected, if
@@ -64,9 +64,9 @@ func (e *sessionEnv) preferred(attached string, hint lb.Target) string {
 	return e.setReadBackend(r, e.keepOrPickStandby(r, cmp.Or(attached, e.readBackend)))
 }
 
-var _ session.SnapshotBalancer = (*sessionEnv)(nil)
+var _ core.SnapshotBalancer = (*sessionEnv)(nil)
 
-// BalancesSnapshots implements session.SnapshotBalancer. It uses the primary's configured weight, because the weight in
+// BalancesSnapshots implements core.SnapshotBalancer. It uses the primary's configured weight, because the weight in
 // the routing is also 0 during a pause and at another site.
 func (e *sessionEnv) BalancesSnapshots() bool {
 	e.updateRedirect()

@@ -2,7 +2,7 @@ package proxy
 
 import (
 	"github.com/pgproxy/pgproxy/lb"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // Classify analyzes a query string to decide where it may run and what state it leaves.
@@ -18,13 +18,13 @@ func (e *sessionEnv) DefaultIsolation() string { return e.session.client.default
 
 // StaysOnStandby implements upstream.Reader.
 func (e *sessionEnv) StaysOnStandby() bool {
-	core := e.session.mu.core
-	return core != nil && core.StaysOnStandby()
+	machine := e.session.mu.core
+	return machine != nil && machine.StaysOnStandby()
 }
 
 // Sharing returns the current schema version of the session's database, and whether its catalog is known to
 // be up to date.
-func (e *sessionEnv) Sharing() session.Sharing { return e.database.Sharing(e) }
+func (e *sessionEnv) Sharing() core.Sharing { return e.database.Sharing(e) }
 
 // CatalogChanged handles DDL from this session.
 func (e *sessionEnv) CatalogChanged(sql []byte) { e.database.CatalogChanged(sql) }
@@ -62,9 +62,9 @@ func (e *sessionEnv) NoteNoLastValue(v *lb.Verdict) { e.cluster.NoLastVal.Add(v,
 // verdict v.
 func (e *sessionEnv) HasNoLastValue(v *lb.Verdict) bool { return e.cluster.NoLastVal.Has(v, e.time) }
 
-var _ session.LSNWaiter = (*sessionEnv)(nil)
+var _ core.LSNWaiter = (*sessionEnv)(nil)
 
-// ReadsFollowWrites implements session.LSNWaiter.
+// ReadsFollowWrites implements core.LSNWaiter.
 func (e *sessionEnv) ReadsFollowWrites() bool {
 	return !e.session.client.readOnly && e.cluster.Settings().Balance.Consistency != lb.ConsistencyEventual
 }

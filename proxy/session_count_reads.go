@@ -6,20 +6,20 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 var (
-	_ session.ReadCounter     = (*sessionEnv)(nil)
-	_ session.ConflictCounter = (*sessionEnv)(nil)
+	_ core.ReadCounter     = (*sessionEnv)(nil)
+	_ core.ConflictCounter = (*sessionEnv)(nil)
 )
 
-// CountConflict implements session.ConflictCounter.
+// CountConflict implements core.ConflictCounter.
 func (e *sessionEnv) CountConflict(standby string) {
 	e.cluster.Conflicts.Note(standby, e.database.Name, time.Now())
 }
 
-// WhyPrimary implements session.ReadCounter.
+// WhyPrimary implements core.ReadCounter.
 func (e *sessionEnv) WhyPrimary() routing.Reason {
 	switch why := e.whyUnbalanced(); {
 	case why != routing.None:
@@ -51,12 +51,12 @@ func (e *sessionEnv) whyUnbalanced() routing.Reason {
 	return routing.None
 }
 
-// CountRead implements session.ReadCounter.
+// CountRead implements core.ReadCounter.
 func (e *sessionEnv) CountRead(read, example *lb.Verdict, route, preparation routing.Reason) {
 	switch {
 	case e.session.client.readOnly:
 		route, example = routing.NoStandby, read
-		if e.session.effectiveSlot(session.Primary) == session.Standby {
+		if e.session.effectiveSlot(core.Primary) == core.Standby {
 			route = routing.Standby
 		}
 	case route == routing.Standby, route == routing.Weight, route == routing.NoStandby, route == routing.Configured:

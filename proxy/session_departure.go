@@ -3,10 +3,10 @@ package proxy
 import (
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // A client has left when its FIN or RST has arrived. It may have repeated its statement elsewhere, so nothing may run
@@ -24,20 +24,20 @@ import (
 // departureState is the state for these rules. The session's lock guards it.
 type departureState struct {
 	left   bool
-	queued bool         // true from the start of a wait in a queue until the input is sent or answered
-	shut   session.Slot // connection whose sending side was shut down, or None
-	timer  *time.Timer  // calls checkDeparted; nil until the client has left
+	queued bool        // true from the start of a wait in a queue until the input is sent or answered
+	shut   core.Slot   // connection whose sending side was shut down, or None
+	timer  *time.Timer // calls checkDeparted; nil until the client has left
 }
 
 // holdsInput reports whether the session itself queues the client's input, because of a pause, a drain or a missing
 // lease. s.mu must be held.
 func (s *clientSession) holdsInput() bool {
-	core := s.mu.core
+	machine := s.mu.core
 	if s.queuedForPrimary() {
 		return true
 	}
-	keepsIdle := s.mu.draining && s.mu.attaching == session.None && core.KeepsIdle()
-	if keepsIdle && core.Busy() == session.None && core.AwaitsServer() {
+	keepsIdle := s.mu.draining && s.mu.attaching == core.None && machine.KeepsIdle()
+	if keepsIdle && machine.Busy() == core.None && machine.AwaitsServer() {
 		return true
 	}
 	return s.suspendsOutput() || s.io.inputBlocked && (s.addrDraining() || s.awaitsLease())
@@ -79,14 +79,14 @@ func (s *clientSession) watchDeparture() {
 // applyDeparture ends the session under rule 1, or when the statement of rule 3 has ended. It must run before the core's
 // output is collected. input is the buffer that was passed to the core. s.mu must be held.
 func (s *clientSession) applyDeparture(input []byte) {
-	d, core := &s.mu.departure, s.mu.core
-	if d.shut != session.None {
-		if core.Busy() != d.shut {
-			s.endDeparted(input, core.Paused())
+	d, machine := &s.mu.departure, s.mu.core
+	if d.shut != core.None {
+		if machine.Busy() != d.shut {
+			s.endDeparted(input, machine.Paused())
 		}
 		return
 	}
-	if !d.left && (core.Busy() != session.None || !core.Paused()) {
+	if !d.left && (machine.Busy() != core.None || !machine.Paused()) {
 		d.queued = s.holdsInput()
 		_ = s.client.sock.conn.Control(func(fd uintptr) { d.left = departure.DescriptorHungUp(fd) }) // fails only after the session's end
 	}
@@ -98,15 +98,15 @@ func (s *clientSession) applyDeparture(input []byte) {
 // endDeparted closes the core and drops its output for the servers. discards is true if the client loses input by that.
 // s.mu must be held.
 func (s *clientSession) endDeparted(input []byte, discards bool) {
-	core := s.mu.core
-	core.ToServer(session.Primary).Take(nil, input)
-	core.ToServer(session.Standby).Take(nil, input)
+	machine := s.mu.core
+	machine.ToServer(core.Primary).Take(nil, input)
+	machine.ToServer(core.Standby).Take(nil, input)
 	var final []byte
-	if discards && !core.Closed() {
+	if discards && !machine.Closed() {
 		final = departure.ErrClientLeft.Encode(pgwire.SeverityFatal)
 	}
-	core.ClientGone()
-	core.End(final)
+	machine.ClientGone()
+	machine.End(final)
 }
 
 // checkDepartedLater calls checkDeparted after departure.Grace. stuck is how long the session has made no progress so

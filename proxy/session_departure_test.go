@@ -15,14 +15,14 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/admission"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // departureRig is a proxy with three event loops and a pool of one connection.
@@ -86,7 +86,7 @@ func (r *departureRig) open(statements ...string) (net.Conn, *clientSession) {
 		}
 		all, raw := r.all(), hijack(r.t, conn)
 		s, attached := all[len(all)-1], false
-		s.locked(func() { attached = s.mu.servers[session.Primary] != nil })
+		s.locked(func() { attached = s.mu.servers[core.Primary] != nil })
 		if !attached || len(statements) > 0 {
 			return raw, s
 		}
@@ -273,7 +273,7 @@ func (r *departureRig) testCounted() {
 		send(r.t, conn, input)
 		r.await("h1", ofClients(waiting), "1")
 		conn.Close()
-		r.awaitSession(s, "the close is passed on", func() bool { return s.over() || s.mu.departure.shut != session.None })
+		r.awaitSession(s, "the close is passed on", func() bool { return s.over() || s.mu.departure.shut != core.None })
 		r.await("h1", ofClients(waiting), "1")
 		if got := r.cluster.Pools.Open(); got != 1 {
 			r.t.Errorf("the pool of %s counts %d connections, want 1", pgtest.AppUser, got)

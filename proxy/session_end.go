@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/notify"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // sessionStage is the progress of a session's teardown. It never decreases.
@@ -61,7 +61,7 @@ func (s *clientSession) abort() {
 // shutdownError returns the error for a client whose session is cut off by a shutdown or by the removal of
 // its virtual IP. s.mu must be held.
 func (s *clientSession) shutdownError() *pgError {
-	if s.mu.core.Busy() == session.Primary {
+	if s.mu.core.Busy() == core.Primary {
 		return errShutdownUnknown
 	}
 	return errShutdown
@@ -72,7 +72,7 @@ func (s *clientSession) markOver() {
 	s.mu.stage = max(s.mu.stage, stageOver)
 	s.stopPauseTimer()
 	s.timeStatement(false) // the session may end during a slow statement
-	if s.mu.attaching != session.None {
+	if s.mu.attaching != core.None {
 		s.mu.cancelAttach(s.endCause())
 	}
 	if s.mu.cancel != nil {
@@ -127,7 +127,7 @@ func (s *clientSession) advanceEnd() (done bool) {
 func (s *clientSession) releaseAll() {
 	for slot, sv := range s.mu.servers {
 		if sv != nil {
-			left := s.mu.core.Leave(session.Slot(slot))
+			left := s.mu.core.Leave(core.Slot(slot))
 			s.mu.servers[slot] = nil
 			s.release(sv, left)
 		}

@@ -9,14 +9,14 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/consistency"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// sessionEnv gives one session's state machine access to the rest of the proxy, by implementing session.Env.
+// sessionEnv gives one session's state machine access to the rest of the proxy, by implementing core.Env.
 // It is used only while the session's lock is held. Its timestamps come from monotonic.Now.
 type sessionEnv struct {
 	cluster  *upstream.Cluster
@@ -25,7 +25,7 @@ type sessionEnv struct {
 	now      int64 // cached time for the current calls into the session core; 0 if not read yet
 	shard    int   // index of the metrics shard that this session updates
 	// slotCounters caches, for each slot, the counters of the backend that was last attached there.
-	slotCounters [session.Standby + 1]struct {
+	slotCounters [core.Standby + 1]struct {
 		backend string
 		shard   *stats.BackendShard
 	}
@@ -116,7 +116,7 @@ func (e *sessionEnv) updateRedirect() {
 
 // ParameterStatus records a parameter that a server has reported. own is true if the client sees the value
 // too. In that case it also updates the settings that affect how the client's query strings are tokenized.
-func (e *sessionEnv) ParameterStatus(slot session.Slot, name, value []byte, own bool) {
+func (e *sessionEnv) ParameterStatus(slot core.Slot, name, value []byte, own bool) {
 	if sv := e.session.mu.servers[slot]; sv != nil {
 		sv.serverConn.NoteParameter(string(name), string(value))
 	}
@@ -208,7 +208,7 @@ func (e *sessionEnv) NoteWrites(tables []lb.Tables) {
 
 // startAfterLastWrite fills in start so that the new session's first read sees the earlier writes of the same
 // user. It does nothing for a read-only session.
-func (e *sessionEnv) startAfterLastWrite(start *session.Start) {
+func (e *sessionEnv) startAfterLastWrite(start *core.Start) {
 	if e.session.client.readOnly {
 		return
 	}
@@ -229,7 +229,7 @@ func (e *sessionEnv) startWithoutPrimary() {
 }
 
 // LastWrite returns how far a standby must have caught up to serve a read of these tables. The result is the
-// number of a round of WAL position sampling, or session.InFlight while a commit to the tables is in
+// number of a round of WAL position sampling, or core.InFlight while a commit to the tables is in
 // progress. It is 0 if the writes to the tables impose no wait.
 func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 	if e.ReadsAllWrites() {
@@ -243,7 +243,7 @@ func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 	} else {
 		round = e.database.LastWriteTo(tables)
 	}
-	if round != session.InFlight && e.cluster.Settings().Balance.Consistency != lb.ConsistencyUser {
+	if round != core.InFlight && e.cluster.Settings().Balance.Consistency != lb.ConsistencyUser {
 		return min(round, e.loginRound)
 	}
 	return round
@@ -254,7 +254,7 @@ func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 // be sampled, so no standby qualifies.
 func (e *sessionEnv) lastPossibleWrite(tables lb.Tables) (round uint64) {
 	if !e.cluster.Availability().Leased() {
-		return session.InFlight
+		return core.InFlight
 	}
 	e.cluster.Sampler.Hurry()
 	return max(e.Mark()+1, e.database.LastWriteTo(tables))
@@ -271,13 +271,13 @@ func (e *sessionEnv) SetWritesInFlight(tables []lb.Tables) {
 	if r := e.cluster.Routing.Load(); r == nil || !r.CommitsWait || e.session.client.readOnly {
 		return
 	}
-	if sv := e.session.mu.servers[session.Primary]; sv != nil {
+	if sv := e.session.mu.servers[core.Primary]; sv != nil {
 		e.database.BeginCommit(&e.commit, tables, sv.serverConn.PID)
 	}
 }
 
 // counters returns the session's shard of the counters for the server in slot, or nil if the slot is empty.
-func (e *sessionEnv) counters(slot session.Slot) *stats.BackendShard {
+func (e *sessionEnv) counters(slot core.Slot) *stats.BackendShard {
 	sv := e.session.mu.servers[slot]
 	if sv == nil {
 		return nil
@@ -290,7 +290,7 @@ func (e *sessionEnv) counters(slot session.Slot) *stats.BackendShard {
 }
 
 // Completed counts a statement by its command tag.
-func (e *sessionEnv) Completed(slot session.Slot, tag []byte) {
+func (e *sessionEnv) Completed(slot core.Slot, tag []byte) {
 	if c := e.counters(slot); c != nil {
 		c.Completed(e.session.effectiveSlot(slot), tag)
 	}
@@ -298,7 +298,7 @@ func (e *sessionEnv) Completed(slot session.Slot, tag []byte) {
 }
 
 // Failed counts an error from the server in slot.
-func (e *sessionEnv) Failed(slot session.Slot, fatal bool) {
+func (e *sessionEnv) Failed(slot core.Slot, fatal bool) {
 	if c := e.counters(slot); c != nil {
 		c.Failed(fatal)
 	}
@@ -313,16 +313,16 @@ func (e *sessionEnv) SuspectPrimary() {
 }
 
 // Routed records the time at which a query or pipeline was sent to a server, for the duration metrics.
-func (e *sessionEnv) Routed(session.Slot) {
+func (e *sessionEnv) Routed(core.Slot) {
 	e.batchSentAt = e.time()
 	e.session.noteRouted()
 }
 
 // Answered updates the duration metrics and statistics when a server has completed a batch.
-func (e *sessionEnv) Answered(slot session.Slot) {
+func (e *sessionEnv) Answered(slot core.Slot) {
 	e.catalogWait = nil
 	e.endVacancy()
-	if slot == session.Standby {
+	if slot == core.Standby {
 		e.lastStandbyResponse = e.time()
 	}
 	e.cluster.Metrics.BatchDone(e.shard, e.session.effectiveSlot(slot), time.Duration(e.time()-e.batchSentAt))
@@ -343,12 +343,12 @@ func (e *sessionEnv) countTransaction(began int64) {
 // checkVisibility starts a check that every commit visible on the given standby is also visible on the
 // primary, unless this request was already submitted. The session core receives the result. s.mu must be
 // held.
-func (s *clientSession) checkVisibility(question session.ShownQuestion) {
+func (s *clientSession) checkVisibility(question core.ShownQuestion) {
 	if question.Number == s.mu.visibilityRequest || s.over() {
 		return
 	}
 	s.mu.visibilityRequest = question.Number
 	s.cluster.Visibility.Submit(question.Standby, consistency.VisibilityRequest{Since: s.env.lastStandbyResponse, Done: func(shows bool) {
-		s.callCore(func(core *session.Core) { core.ShownChecked(question.Number, shows) })
+		s.callCore(func(machine *core.Core) { machine.ShownChecked(question.Number, shows) })
 	}})
 }

@@ -5,10 +5,10 @@ import (
 	"slices"
 
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 var errStandbyFull = fmt.Errorf("%w: %w", errRerouted, departure.ErrOtherServer)
@@ -16,7 +16,7 @@ var errStandbyFull = fmt.Errorf("%w: %w", errRerouted, departure.ErrOtherServer)
 // leaveFullStandby ends the session's wait for a full standby if another server may run the read and has room. It
 // reports whether it did. s.mu must be held.
 func (s *clientSession) leaveFullStandby(vacancies pool.Vacancies) bool {
-	awaitsStandby := s.mu.attaching == session.Standby || s.mu.attaching == session.Primary && s.client.readOnly
+	awaitsStandby := s.mu.attaching == core.Standby || s.mu.attaching == core.Primary && s.client.readOnly
 	if !awaitsStandby || s.over() || !s.mu.departure.queued || s.mu.attachStopped != nil {
 		return false
 	}

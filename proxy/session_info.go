@@ -10,10 +10,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgproxy/pgproxy/internal/cleantext"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // SessionInfo describes a client's session for operators. Its strings contain no control characters.
@@ -27,7 +27,7 @@ type SessionInfo struct {
 	Began                       time.Time
 	Backends                    []string // backends of the server connections that the session holds
 	PIDs                        []uint32 // server process IDs, in the order of Backends
-	Pinned                      []session.Pin
+	Pinned                      []core.Pin
 }
 
 // Sessions describes all sessions, oldest first. It includes clients of the PgBouncer console, but not
@@ -61,10 +61,10 @@ func (u *Upstream) Sessions() []SessionInfo {
 
 // serversAndPins returns the backend names and process IDs of the session's server connections, and the
 // reasons why the session is pinned.
-func (s *clientSession) serversAndPins() (names []string, pids []uint32, pinned []session.Pin) {
+func (s *clientSession) serversAndPins() (names []string, pids []uint32, pinned []core.Pin) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for slot := session.Primary; slot <= session.Standby; slot++ {
+	for slot := core.Primary; slot <= core.Standby; slot++ {
 		if sv := s.mu.servers[slot]; sv != nil {
 			names, pids = append(names, sv.serverConn.Backend), append(pids, sv.serverConn.PID)
 		}

@@ -5,10 +5,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // An event loop reads each ready connection once per iteration. It holds the session's lock the whole time,
@@ -16,7 +16,7 @@ import (
 
 // This compile-time check ensures that a loop's buffer can hold all client bytes that the session core may
 // leave unconsumed.
-const _ uint = netpoll.BufferLen - session.MinBuffer
+const _ uint = netpoll.BufferLen - core.MinBuffer
 
 // ioState is the event loop state of a session. The session's lock guards it, except for the atomic field
 // waitsSince.

@@ -13,16 +13,16 @@ import (
 	"time"
 	"weak"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // TestAnswerInPiecesKeepsItsConnection checks that a server connection returns to the pool if its response
@@ -140,7 +140,7 @@ func TestServerOfASlowClientWaits(t *testing.T) {
 		if queued := len(cs.mu.client.queue); queued > 2*netpoll.BufferLen {
 			t.Fatalf("%d bytes wait for the client", queued)
 		}
-		sv := cs.mu.servers[session.Primary]
+		sv := cs.mu.servers[core.Primary]
 		return sv != nil && sv.stalled
 	})
 	rows := 0

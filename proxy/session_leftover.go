@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // leftover is the cancel.Target for a statement that outlives the session of a departed client.
@@ -42,7 +42,7 @@ func (s *clientSession) limitLeftover(sv *attachedConn) func(context.Context) {
 	if due == never {
 		return nil
 	}
-	target := leftover{sv.serverConn, sv.slot == session.Primary}
+	target := leftover{sv.serverConn, sv.slot == core.Primary}
 	log := u.log.With("limit", string(v.limit), "bound", v.timeout, "session", s.id, "user", s.client.User, "database", s.client.Database)
 	return func(ctx context.Context) {
 		// The request is repeated, because it can fail, and because a pipeline can have further statements.

@@ -1,6 +1,6 @@
 package proxy
 
-import "github.com/pgproxy/pgproxy/proxy/session"
+import "github.com/pgproxy/pgproxy/proxy/core"
 
 // maxNotifyBacklog is the amount of pending output, in bytes, above which a listening client that does not
 // read is disconnected.
@@ -8,25 +8,25 @@ const maxNotifyBacklog = 8 << 20
 
 // Subscribed implements listen.Subscriber.
 func (s *clientSession) Subscribed(ok bool) {
-	s.callCore(func(core *session.Core) { core.ChannelsJoined(ok) })
+	s.callCore(func(machine *core.Core) { machine.ChannelsJoined(ok) })
 }
 
 // Deliver implements listen.Subscriber. It aborts the session if the client's pending output exceeds
 // maxNotifyBacklog.
 func (s *clientSession) Deliver(body []byte) {
-	s.callCore(func(core *session.Core) {
-		if core.Notify(body); len(s.mu.client.queue) > maxNotifyBacklog {
+	s.callCore(func(machine *core.Core) {
+		if machine.Notify(body); len(s.mu.client.queue) > maxNotifyBacklog {
 			s.markOver()
 		}
 	})
 }
 
 // Disconnected implements listen.Subscriber.
-func (s *clientSession) Disconnected() { s.callCore((*session.Core).ListensLost) }
+func (s *clientSession) Disconnected() { s.callCore((*core.Core).ListensLost) }
 
 // callCore calls f with s.mu held and then writes the session core's output. It does nothing if the session
 // is ending.
-func (s *clientSession) callCore(f func(*session.Core)) {
+func (s *clientSession) callCore(f func(*core.Core)) {
 	s.locked(func() {
 		if s.over() {
 			return

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // sendingTime is how long after its last rows a server process counts as still sending. PostgreSQL omits the warning of a
@@ -22,7 +22,7 @@ type lostConn struct {
 
 // serverLost detaches and closes a server connection that has failed or lost its lease, and informs the
 // session core. s.mu must be held.
-func (s *clientSession) serverLost(slot session.Slot, sv *attachedConn) {
+func (s *clientSession) serverLost(slot core.Slot, sv *attachedConn) {
 	if !sv.closed { // Otherwise examineLoss does that, when it knows whether the statement may run again.
 		s.dropServer(slot, sv, s.lossOf(sv))
 	}
@@ -30,14 +30,14 @@ func (s *clientSession) serverLost(slot session.Slot, sv *attachedConn) {
 
 // lossOf returns the kind of loss for a connection whose server may have stopped. The processes of such a server exit one
 // after another, so a repeated read can get a pooled connection that the same failure is about to end. s.mu must be held.
-func (s *clientSession) lossOf(sv *attachedConn) session.Loss {
+func (s *clientSession) lossOf(sv *attachedConn) core.Loss {
 	if last := s.mu.lastLoss; last != nil && last.backend == sv.serverConn.Backend && sv.serverConn.Created.Before(last.at) {
-		return session.LossExpected
+		return core.LossExpected
 	}
-	return session.LossPlain
+	return core.LossPlain
 }
 
-func (s *clientSession) dropServer(slot session.Slot, sv *attachedConn, loss session.Loss) {
+func (s *clientSession) dropServer(slot core.Slot, sv *attachedConn, loss core.Loss) {
 	s.mu.servers[slot], s.mu.lastLoss = nil, &lostConn{sv.serverConn.Backend, time.Now()}
 	sv.serverConn.MarkBroken()
 	s.mu.core.ServerLost(slot, loss)
@@ -48,13 +48,13 @@ func (s *clientSession) dropServer(slot session.Slot, sv *attachedConn, loss ses
 // learns of the loss only after examineLoss, and the client's input waits until then. s.mu must be held.
 func (s *clientSession) readFailed(sv *attachedConn, err error) {
 	warning := s.mu.core.Warning(sv.slot)
-	if warning == session.WarnedOfCrash {
+	if warning == core.WarnedOfCrash {
 		s.cluster.NoteCrashWarning(sv.serverConn.Backend)
 	}
 	runs := s.mu.core.Busy() == sv.slot && !s.mu.core.AwaitsServer()
 	sendsRows := s.mu.core.ResultBegun() && s.env.time()-sv.quietSince < int64(sendingTime)
 	closedHere := errors.Is(err, netpoll.ErrClosed) || !sv.sock.leaseValid()
-	if !runs || warning != session.NotWarned || sendsRows || closedHere {
+	if !runs || warning != core.NotWarned || sendsRows || closedHere {
 		s.serverLost(sv.slot, sv)
 		return
 	}
@@ -76,9 +76,9 @@ func (s *clientSession) examineLoss(ctx context.Context, sv *attachedConn) {
 		switch {
 		case s.mu.servers[sv.slot] != sv:
 		case crashed:
-			s.dropServer(sv.slot, sv, session.LossCrash)
+			s.dropServer(sv.slot, sv, core.LossCrash)
 		case running:
-			s.dropServer(sv.slot, sv, session.LossPlain)
+			s.dropServer(sv.slot, sv, core.LossPlain)
 		default:
 			s.dropServer(sv.slot, sv, s.lossOf(sv))
 		}

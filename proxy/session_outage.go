@@ -1,18 +1,18 @@
 package proxy
 
 import (
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // internal/upstream/outage.go has the rules for reads while the primary is absent.
 
-var _ session.Outage = (*sessionEnv)(nil)
+var _ core.Outage = (*sessionEnv)(nil)
 
-// PrimaryAbsent implements session.Outage.
+// PrimaryAbsent implements core.Outage.
 func (e *sessionEnv) PrimaryAbsent() bool { return e.cluster.Availability() == upstream.PrimaryAbsent }
 
-// Readers implements session.Outage.
+// Readers implements core.Outage.
 func (e *sessionEnv) Readers() (names []string) {
 	for _, b := range e.cluster.State().Backends {
 		if e.takesReads(b.Name) {
@@ -30,7 +30,7 @@ func (u *Upstream) rerouteQueuedReads() {
 		}
 		s.locked(func() {
 			defer s.env.setTime(0)
-			waits := s.mu.attaching == session.Primary && s.mu.attachStopped == nil && !s.over()
+			waits := s.mu.attaching == core.Primary && s.mu.attachStopped == nil && !s.over()
 			if waits && s.mu.core.RerouteToStandby() {
 				s.stopAttach(errRerouted)
 			}

@@ -3,10 +3,10 @@ package proxy
 import (
 	"bytes"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // The goroutine that calls the session core also writes the core's output. An event loop that has other
@@ -41,7 +41,7 @@ type pendingWrite struct {
 
 // collect takes the session core's output for peer p. If p is ready, the output is stored in w for an
 // immediate write. Otherwise it is appended to p's queue, or discarded if a write to p has failed.
-func (w *pendingWrite) collect(p *outbound, out *session.Output, input []byte) {
+func (w *pendingWrite) collect(p *outbound, out *core.Output, input []byte) {
 	if out.Empty() {
 		return
 	}
@@ -81,14 +81,14 @@ func (s *clientSession) emit(o *outputs, input []byte) {
 	}
 	s.applyPrimaryBlock(s.cluster.State())
 	s.releasePromotedStandby()
-	if d := &s.mu.departure; d.queued || d.shut != session.None {
+	if d := &s.mu.departure; d.queued || d.shut != core.None {
 		s.applyDeparture(input)
 	}
 	// Call the state machine's Settle method before collecting the output, because it may produce a query
 	// that has to be sent before a connection is released.
 	s.mu.core.Settle()
 	o[0].collect(&s.mu.client, s.mu.core.ToClient(), input)
-	for slot := session.Primary; slot <= session.Standby; slot++ {
+	for slot := core.Primary; slot <= core.Standby; slot++ {
 		out := s.mu.core.ToServer(slot)
 		if sv := s.mu.servers[slot]; sv != nil {
 			o[slot].collect(&sv.outbound, out, input)
@@ -97,7 +97,7 @@ func (s *clientSession) emit(o *outputs, input []byte) {
 		}
 	}
 	// If a connection was attached just now, also collect the messages that were waiting for it.
-	if slot := s.applyRequests(); slot != session.None {
+	if slot := s.applyRequests(); slot != core.None {
 		o[slot].collect(&s.mu.servers[slot].outbound, s.mu.core.ToServer(slot), nil)
 	}
 	s.noteState()

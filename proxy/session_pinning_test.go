@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // TestPinned checks that an operator can see why a session is pinned, and that the suggested statement unpins
@@ -65,8 +65,8 @@ func TestPinned(t *testing.T) {
 	} {
 		exec(tt.begin)
 		awaitPins(tt.reason)
-		if i := slices.IndexFunc(session.AllPins, func(p session.Pin) bool { return p.Reason == tt.reason }); i < 0 ||
-			!strings.Contains(session.AllPins[i].End, strings.Fields(strings.TrimPrefix(tt.end, "SELECT "))[0]) {
+		if i := slices.IndexFunc(core.AllPins, func(p core.Pin) bool { return p.Reason == tt.reason }); i < 0 ||
+			!strings.Contains(core.AllPins[i].End, strings.Fields(strings.TrimPrefix(tt.end, "SELECT "))[0]) {
 			t.Errorf("%s is not what is said to end: %s", tt.end, tt.reason)
 		}
 		exec(tt.end)
@@ -95,7 +95,7 @@ func TestPinned(t *testing.T) {
 	awaitPins("catalog load")
 	loads.Unlock()
 	awaitPins("")
-	for _, p := range session.AllPins {
+	for _, p := range core.AllPins {
 		if !seen[p.Reason] {
 			t.Errorf("no statement here makes: %s", p.Reason)
 		}

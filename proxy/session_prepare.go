@@ -7,9 +7,9 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/prepare"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 const (
@@ -26,9 +26,9 @@ const (
 )
 
 var (
-	_ session.Preparation   = (*sessionEnv)(nil)
-	_ session.Parameterizer = (*sessionEnv)(nil)
-	_ session.ReadTimer     = (*sessionEnv)(nil)
+	_ core.Preparation   = (*sessionEnv)(nil)
+	_ core.Parameterizer = (*sessionEnv)(nil)
+	_ core.ReadTimer     = (*sessionEnv)(nil)
 )
 
 // prepareState is a session's view of pool.prepare.
@@ -54,20 +54,20 @@ func (e *sessionEnv) prepareRule() *prepare.Rule {
 	return p.rule
 }
 
-// PrepareTerms implements session.Preparation.
-func (e *sessionEnv) PrepareTerms() (session.PrepareMode, session.PrepareTerms) {
+// PrepareTerms implements core.Preparation.
+func (e *sessionEnv) PrepareTerms() (core.PrepareMode, core.PrepareTerms) {
 	p := &e.prepare
 	switch {
 	case e.prepareRule() != nil:
-		terms := session.PrepareTerms{Rule: p.rule.ID, Period: uint32(e.time() / int64(preparePeriod))}
+		terms := core.PrepareTerms{Rule: p.rule.ID, Period: uint32(e.time() / int64(preparePeriod))}
 		terms.Proof, terms.Round, terms.Roles = e.database.PrepareProof()
-		return session.PrepareOn, terms
+		return core.PrepareOn, terms
 	case p.untilSample > 0:
 		p.untilSample--
-		return session.PrepareOff, session.PrepareTerms{}
+		return core.PrepareOff, core.PrepareTerms{}
 	}
 	p.untilSample = sampleEvery - 1
-	return session.PrepareSample, session.PrepareTerms{}
+	return core.PrepareSample, core.PrepareTerms{}
 }
 
 // ShouldPrepare reports whether a statement repeats, is not listed in except, and has neither been slow nor
@@ -102,7 +102,7 @@ func (e *sessionEnv) planKey(hash uint32) uint64 {
 	return uint64(e.prepare.roleHash)<<32 | uint64(hash^e.database.NameHash())
 }
 
-// BeginRead implements session.ReadTimer.
+// BeginRead implements core.ReadTimer.
 func (e *sessionEnv) BeginRead(hash uint32, first *[5]time.Duration) bool {
 	p := &e.prepare
 	if p.timing == nil {
@@ -119,26 +119,26 @@ func (e *sessionEnv) BeginRead(hash uint32, first *[5]time.Duration) bool {
 	return run == prepare.Prepared
 }
 
-// EndRead implements session.ReadTimer.
+// EndRead implements core.ReadTimer.
 func (e *sessionEnv) EndRead(timedOut bool) {
 	if m := e.prepare.timing; m != nil {
 		e.cluster.Plans.End(*m, e.time(), timedOut)
 	}
 }
 
-// ReplacesConstants implements session.Parameterizer.
+// ReplacesConstants implements core.Parameterizer.
 func (e *sessionEnv) ReplacesConstants() bool {
 	rule := e.prepareRule()
 	return rule != nil && rule.Constants != nil
 }
 
-// FindParameters implements session.Parameterizer. It matches except against each query as the client sent it, so that a
+// FindParameters implements core.Parameterizer. It matches except against each query as the client sent it, so that a
 // pattern can exclude single values.
 func (e *sessionEnv) FindParameters(sql []byte, found *lb.Constants) bool {
 	rule := e.prepare.rule
 	switch {
 	case rule.Excepts(sql):
-		e.NoteRead(0, session.RunUnnamed)
+		e.NoteRead(0, core.RunUnnamed)
 		return false
 	case !found.Find(sql, e.settings):
 		return false
@@ -148,10 +148,10 @@ func (e *sessionEnv) FindParameters(sql []byte, found *lb.Constants) bool {
 	return true
 }
 
-// NoteParameters implements session.Parameterizer.
+// NoteParameters implements core.Parameterizer.
 func (e *sessionEnv) NoteParameters(n int) { e.stats.Add(stats.ReplacedConstants, uint64(n)) }
 
-// NoteUnfit implements session.Parameterizer.
+// NoteUnfit implements core.Parameterizer.
 func (e *sessionEnv) NoteUnfit(hash uint32, proof uint64) {
 	if e.ReplacesConstants() {
 		e.prepare.rule.Constants.NoteUnfit(hash^e.database.NameHash(), proof)
@@ -159,17 +159,17 @@ func (e *sessionEnv) NoteUnfit(hash uint32, proof uint64) {
 }
 
 // NoteRead counts a plain read.
-func (e *sessionEnv) NoteRead(hash uint32, run session.ReadRun) {
+func (e *sessionEnv) NoteRead(hash uint32, run core.ReadRun) {
 	switch run {
-	case session.RunUnnamed:
+	case core.RunUnnamed:
 		e.stats.Add(stats.UnnamedReads, 1)
 		e.prepare.declined = cmp.Or(e.prepare.declined, routing.Infrequent)
-	case session.RunPrepared:
+	case core.RunPrepared:
 		e.stats.Add(stats.PreparedReads, 1)
-	case session.RunAgain:
+	case core.RunAgain:
 		e.stats.Add(stats.RetriedReads, 1)
 		e.database.ForgetRepeats(hash, e.time()) // a statement that always fails must not always run twice
-	case session.RunSampled:
+	case core.RunSampled:
 		if e.database.Repeats(hash, e.time()) {
 			e.stats.Add(stats.PreparableReads, sampleEvery)
 		}

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // drainingSwitchover returns the switchover that is currently draining the primary, or nil if there is none.
@@ -20,7 +20,7 @@ func drainingSwitchover(state *cluster.State) *cluster.Operation {
 // checkShutdown finds out why the primary ended a connection with SQLSTATE 57P01, and informs the session
 // core. Either the server is shutting down, or an administrator terminated only this connection with
 // pg_terminate_backend.
-func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRun) {
+func (s *clientSession) checkShutdown(ctx context.Context, from core.ServerRun) {
 	stillRunning := s.cluster.StillRunning(ctx, from.Backend, from.Run)
 	s.update(func() {
 		s.mu.checkingShutdown = false
@@ -38,7 +38,7 @@ func (s *clientSession) enforceLease() {
 	// Read the state first. The barrier ends both the drain and the lease, so a later state could release a
 	// queued statement to a connection that has just passed the check.
 	state := s.cluster.State()
-	if sv := s.mu.servers[session.Primary]; sv != nil {
+	if sv := s.mu.servers[core.Primary]; sv != nil {
 		s.checkTerm(sv)
 	}
 	s.applyPrimaryBlock(state)
@@ -57,7 +57,7 @@ func (s *clientSession) applyPrimaryBlock(state *cluster.State) {
 		return
 	}
 	s.blockPrimary(blocked)
-	if s.mu.attaching == session.Primary && s.mu.core.Requests().Conn.Slot != session.Primary {
+	if s.mu.attaching == core.Primary && s.mu.core.Requests().Conn.Slot != core.Primary {
 		s.mu.cancelAttach(errRerouted)
 	}
 	s.limitQueuedWait()
@@ -69,7 +69,7 @@ func (s *clientSession) applyPrimaryBlock(state *cluster.State) {
 // heldState tells since when a session has had advisory locks or WITH HOLD cursors.
 type heldState struct {
 	since  int64       // monotonic time
-	period uint16      // session.Core.HeldPeriod at that time
+	period uint16      // core.Core.HeldPeriod at that time
 	timer  *time.Timer // tells a switchover when they are no longer recent; nil until needed
 }
 
@@ -99,7 +99,7 @@ func (s *clientSession) prepareSwitchover(state *cluster.State) (wait bool) {
 // primary. The connection counts toward the pool's size there, and would leave no room for writes. s.mu must be
 // held.
 func (s *clientSession) releasePromotedStandby() {
-	if sv := s.mu.servers[session.Standby]; sv != nil && s.client.inBoundedSession() && sv.serverConn.Backend == s.cluster.State().Primary {
+	if sv := s.mu.servers[core.Standby]; sv != nil && s.client.inBoundedSession() && sv.serverConn.Backend == s.cluster.State().Primary {
 		s.mu.core.ReleaseStandby()
 	}
 }
@@ -149,14 +149,14 @@ func (s *clientSession) stopPauseTimer() {
 }
 
 // limitLinger starts a timer when the session core begins to linger, that is, to keep its idle connection to
-// the primary for session.LingerTime. s.mu must be held.
+// the primary for core.LingerTime. s.mu must be held.
 func (s *clientSession) limitLinger(lingers bool) {
 	switch {
 	case !lingers:
 		s.mu.lingerUntil = time.Time{}
 		return
 	case s.mu.lingerUntil.IsZero():
-		s.mu.lingerUntil = time.Now().Add(session.LingerTime)
+		s.mu.lingerUntil = time.Now().Add(core.LingerTime)
 	}
 	if !s.mu.lingerTimerRunning && !s.over() {
 		s.mu.lingerTimerRunning = true
@@ -168,7 +168,7 @@ func (s *clientSession) limitLinger(lingers bool) {
 // endLinger waits until the session has kept its idle connection to the primary long enough
 // (s.mu.lingerUntil), and then makes the session release it.
 func (s *clientSession) endLinger(ctx context.Context) {
-	timer := time.NewTimer(session.LingerTime)
+	timer := time.NewTimer(core.LingerTime)
 	defer timer.Stop()
 	for ended := false; !ended; {
 		select {

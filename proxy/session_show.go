@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // reporter emulates pgpool-II's SHOW commands by rewriting them as a SELECT of constants. A server runs that
@@ -79,13 +79,13 @@ func (r *reporter) sql(name string, s *clientSession) string {
 // called from the session core, so s.mu is held.
 func lastRouteOf(s *clientSession) [][]string {
 	last := s.mu.core.LastRoute()
-	if last.Slot == session.None {
+	if last.Slot == core.None {
 		return nil
 	}
 	if s.client.readOnly {
 		last.Why = "the session is read-only"
 	}
-	return [][]string{{map[session.Slot]string{session.Primary: "primary", session.Standby: "standby"}[s.effectiveSlot(last.Slot)], last.Why}}
+	return [][]string{{map[core.Slot]string{core.Primary: "primary", core.Standby: "standby"}[s.effectiveSlot(last.Slot)], last.Why}}
 }
 
 // selectOf returns a SELECT that yields the given rows as text columns on any server. Characters other than
@@ -284,10 +284,10 @@ func idleSeconds(c pool.ConnInfo) string {
 // readsFrom returns the name of the attached standby, or else that of the attached primary, or else "". s.mu
 // must be held.
 func (s *clientSession) readsFrom() string {
-	if sv := s.mu.servers[session.Standby]; sv != nil {
+	if sv := s.mu.servers[core.Standby]; sv != nil {
 		return sv.serverConn.Backend
 	}
-	if sv := s.mu.servers[session.Primary]; sv != nil {
+	if sv := s.mu.servers[core.Primary]; sv != nil {
 		return sv.serverConn.Backend
 	}
 	return ""

@@ -5,23 +5,23 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
-	"github.com/pgproxy/pgproxy/internal/signalsql"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/internal/postgres/signalsql"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // errTerminated has PostgreSQL's wording, because the server's own error may reach the client first.
 var errTerminated = &pgError{Code: pgerrcode.AdminShutdown, Message: "terminating connection due to administrator command"}
 
 // FindSignalTarget looks for the session that a call of pg_cancel_backend or pg_terminate_backend names. See
-// proxy/session/signal.go.
+// proxy/core/signal.go.
 func (e *sessionEnv) FindSignalTarget(call signalsql.Call, found func(target *signalsql.Target, deliver func())) {
 	s := e.session
 	switch named := s.sessionsWithID(call.ID); len(named) {
 	case 0:
 		found(nil, nil)
 	case 1:
-		conn := s.mu.servers[session.Primary].serverConn
-		from := session.ServerRun{Backend: conn.Backend, Run: conn.Started}
+		conn := s.mu.servers[core.Primary].serverConn
+		from := core.ServerRun{Backend: conn.Backend, Run: conn.Started}
 		s.spawn(func() { // two sessions may signal each other, so neither may hold both locks
 			target := named[0].asSignalTarget(call, from, named[0] == s)
 			var deliver func()
@@ -48,20 +48,20 @@ func (s *clientSession) sessionsWithID(id uint32) (named []*clientSession) {
 
 // asSignalTarget describes s for a call that runs on the server from. It returns nil if the unchanged call has the right
 // effect. self is true if s is the caller.
-func (s *clientSession) asSignalTarget(call signalsql.Call, from session.ServerRun, self bool) *signalsql.Target {
+func (s *clientSession) asSignalTarget(call signalsql.Call, from core.ServerRun, self bool) *signalsql.Target {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.client.sock == nil { // the session is registered, but its client has not received the ID yet
 		return nil
 	}
-	sv := s.mu.servers[session.Primary]
-	local := sv != nil && from == session.ServerRun{Backend: sv.serverConn.Backend, Run: sv.serverConn.Started}
+	sv := s.mu.servers[core.Primary]
+	local := sv != nil && from == core.ServerRun{Backend: sv.serverConn.Backend, Run: sv.serverConn.Started}
 	ownsID := local && sv.serverConn.PID == call.ID
 	target := &signalsql.Target{Role: s.client.Account.Role, Foreign: !ownsID && call.ID != s.syntheticPID()}
 	switch {
 	case local && (self || call.Function == signalsql.Terminate):
 		target.Process = sv.serverConn.PID
-	case ownsID && s.mu.core.Busy() != session.Standby && !s.mu.core.AwaitsServer():
+	case ownsID && s.mu.core.Busy() != core.Standby && !s.mu.core.AwaitsServer():
 		target = nil
 	default:
 		return target

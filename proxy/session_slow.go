@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // statementPhase is what a session's current statement spends its time on.
@@ -79,27 +79,27 @@ func (s *clientSession) timeStatement(answered bool) {
 }
 
 func (s *clientSession) statementPhase() statementPhase {
-	core := s.mu.core
+	machine := s.mu.core
 	switch {
 	case s.over():
 		return phaseNone
-	case core.Busy() != session.None:
+	case machine.Busy() != core.None:
 		return phaseServer
 	}
-	want := core.Requests()
+	want := machine.Requests()
 	switch {
 	case want.Sample, want.Shown.Number > 0:
 		return phaseStandby
-	case want.Conn.Slot == session.Standby, want.Conn.Slot == session.Primary && s.client.readOnly:
+	case want.Conn.Slot == core.Standby, want.Conn.Slot == core.Primary && s.client.readOnly:
 		return phasePool
-	case want.Conn.Slot == session.None && !core.Queued() && core.Unsent():
+	case want.Conn.Slot == core.None && !machine.Queued() && machine.Unsent():
 		return phaseServer
-	case want.Conn.Slot == session.None && !core.Queued():
+	case want.Conn.Slot == core.None && !machine.Queued():
 		return phaseNone
 	case s.cluster.State().PrimaryBlock() == cluster.BlockStatements:
 		return phasePause
 	}
-	if s.cluster.Availability() != upstream.PrimaryOpen || want.Conn.Slot == session.None {
+	if s.cluster.Availability() != upstream.PrimaryOpen || want.Conn.Slot == core.None {
 		return phasePrimary
 	}
 	return phasePool

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // parkAfter is how long a transaction may be idle on a standby before it gives up its locks there.
@@ -26,7 +26,7 @@ func (s *clientSession) watchStandbyTx() {
 
 func (s *clientSession) parkIdleTx() {
 	s.locked(func() {
-		sv, a := s.mu.servers[session.Standby], s.activity()
+		sv, a := s.mu.servers[core.Standby], s.activity()
 		if !s.over() && sv != nil && a.state == stateInTransaction {
 			if left := parkAfter - time.Duration(monotonic.Now()-a.since); left > 0 {
 				time.AfterFunc(left, s.parkIdleTx)
@@ -50,12 +50,12 @@ func (s *clientSession) parkTx(sv *attachedConn) {
 func (u *Upstream) leaveBlockedStandby(name string, o cluster.Observation) {
 	for _, s := range u.all() {
 		s.locked(func() {
-			sv := s.mu.servers[session.Standby]
+			sv := s.mu.servers[core.Standby]
 			if s.over() || sv == nil || sv.serverConn.Backend != name {
 				return
 			}
 			if slices.Contains(o.LockWaiters, sv.serverConn.PID) && s.mu.core.CanRetryRead() {
-				s.dropServer(session.Standby, sv, session.LossOwn)
+				s.dropServer(core.Standby, sv, core.LossOwn)
 			} else {
 				s.parkTx(sv)
 			}

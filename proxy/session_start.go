@@ -9,17 +9,17 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // startState holds the server connection and the parameters with which a session starts.
 type startState struct {
-	slot       session.Slot
+	slot       core.Slot
 	serverConn *pool.LeasedConn // nil if the session starts without a connection
 	pid        uint32
 	params     []pgwire.Parameter
@@ -60,7 +60,7 @@ func (u *Upstream) startSessionNow(ctx context.Context, c *client, params *pool.
 		l = c.loop.Load()
 	}
 	s := u.newSession(ctx, c)
-	s.open(l, s.startWithParams(session.Primary, params))
+	s.open(l, s.startWithParams(core.Primary, params))
 }
 
 // open sends the response to the startup packet, registers the session, and hands the client's socket to it.
@@ -100,10 +100,10 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 }
 
 // coreStart returns the initial state for the session's core.
-func (s *clientSession) coreStart(first startState) session.Start {
+func (s *clientSession) coreStart(first startState) core.Start {
 	u, c := s.upstream, s.client
-	start := session.Start{Params: first.params, ReadOnly: c.readOnly}
-	if first.slot == session.Primary || first.duringPause {
+	start := core.Start{Params: first.params, ReadOnly: c.readOnly}
+	if first.slot == core.Primary || first.duringPause {
 		s.env.startAfterLastWrite(&start)
 	} else {
 		s.env.startWithoutPrimary()
@@ -127,7 +127,7 @@ func (s *clientSession) startupResponse(b []byte, first *startState) []byte {
 	b = append(b, s.client.TakeUnsent(nil)...)
 	// A session that starts on a standby still reports in_hot_standby as "off", because its writes wait for a
 	// primary instead of failing.
-	if i := slices.IndexFunc(first.params, isHotStandby); first.slot == session.Standby && i >= 0 {
+	if i := slices.IndexFunc(first.params, isHotStandby); first.slot == core.Standby && i >= 0 {
 		first.params = slices.Clone(first.params)
 		first.params[i].Value = "off"
 	}
@@ -136,7 +136,7 @@ func (s *clientSession) startupResponse(b []byte, first *startState) []byte {
 			p.Value = s.client.AppName
 		}
 		b = pgwire.AppendParameterStatus(b, p.Name, p.Value)
-		s.env.ParameterStatus(session.Primary, []byte(p.Name), []byte(p.Value), true)
+		s.env.ParameterStatus(core.Primary, []byte(p.Name), []byte(p.Value), true)
 	}
 	b = pgwire.AppendBackendKeyData(b, first.pid, s.cancelKey.Secret())
 	b = append(b, first.notices...)
@@ -172,7 +172,7 @@ func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 		}
 	}
 	if b != nil && state.PrimaryBlock() != cluster.BlockAll {
-		first, err := s.startOn(ctx, session.Primary, b)
+		first, err := s.startOn(ctx, core.Primary, b)
 		if err == nil || !pool.MayRetry(err) {
 			return first, err
 		}
@@ -186,7 +186,7 @@ func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 	if err != nil {
 		return startState{}, err
 	}
-	return s.startWith(session.Primary, serverConn), nil
+	return s.startWith(core.Primary, serverConn), nil
 }
 
 // startOnStandby obtains the session's start state from any usable standby. It returns false if there is none
@@ -196,13 +196,13 @@ func (s *clientSession) startOnStandby(ctx context.Context) (first startState, o
 	if b == nil {
 		return startState{}, false
 	}
-	first, err := s.startOn(ctx, session.Standby, b)
+	first, err := s.startOn(ctx, core.Standby, b)
 	return first, err == nil
 }
 
 // startOn obtains the session's start state from server b. It acquires a connection unless the parameters
 // that b reports at login are cached.
-func (s *clientSession) startOn(ctx context.Context, slot session.Slot, b *cluster.Backend) (startState, error) {
+func (s *clientSession) startOn(ctx context.Context, slot core.Slot, b *cluster.Backend) (startState, error) {
 	u := s.upstream
 	if known := u.knownParams(*b, s.client); known != nil {
 		return s.startWithParams(slot, known), nil
@@ -221,11 +221,11 @@ func (s *clientSession) startOn(ctx context.Context, slot session.Slot, b *clust
 }
 
 // startWithParams returns the start state of a session that begins without a server connection.
-func (s *clientSession) startWithParams(slot session.Slot, known *pool.InitialParams) startState {
+func (s *clientSession) startWithParams(slot core.Slot, known *pool.InitialParams) startState {
 	return startState{slot: slot, pid: s.syntheticPID(), params: known.Params, notices: known.Notices}
 }
 
-func (s *clientSession) startWith(slot session.Slot, serverConn *pool.LeasedConn) startState {
+func (s *clientSession) startWith(slot core.Slot, serverConn *pool.LeasedConn) startState {
 	s.client.adoptAccount(serverConn.BackendConn, s.cluster.Pools)
 	first := startState{slot: slot, serverConn: serverConn, pid: serverConn.PID, params: serverConn.Params}
 	if serverConn.Fresh {

@@ -3,8 +3,8 @@ package proxy
 import (
 	"context"
 
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // While the primary's term is suspended, its sockets pass no data (rule S1 in docs/dev/safety.md). A session notices that
@@ -47,13 +47,13 @@ func (s *clientSession) resume(late bool) {
 		s.noteQueued()
 	}
 	s.mu.suspension.active = false
-	if sv := s.mu.servers[session.Primary]; sv != nil && late && s.mu.core.ClientOnPrimary() && !sv.sock.leaseValid() {
-		s.serverLost(session.Primary, sv)
+	if sv := s.mu.servers[core.Primary]; sv != nil && late && s.mu.core.ClientOnPrimary() && !sv.sock.leaseValid() {
+		s.serverLost(core.Primary, sv)
 	}
 	s.enforceLease()
 	s.noteProgress()
 	s.flush() // closes the core if the client has left
-	if sv := s.mu.servers[session.Primary]; sv != nil && !s.mu.core.Closed() {
+	if sv := s.mu.servers[core.Primary]; sv != nil && !s.mu.core.Closed() {
 		if sv.state == writeBlocked {
 			s.send(&sv.outbound, [][]byte{sv.queue})
 		}
@@ -69,21 +69,21 @@ func (s *clientSession) checkTerm(sv *attachedConn) {
 	case pool.TermSuspended:
 		s.suspend(sv.sock)
 	case pool.TermOver:
-		s.serverLost(session.Primary, sv)
+		s.serverLost(core.Primary, sv)
 	}
 }
 
 // suspendsOutput reports whether a suspension holds back output that the core has already produced for the primary.
 // s.mu must be held.
 func (s *clientSession) suspendsOutput() bool {
-	sv := s.mu.servers[session.Primary]
+	sv := s.mu.servers[core.Primary]
 	return s.mu.suspension.active && sv != nil && sv.toPrimary() && sv.state == writeBlocked
 }
 
 // blockPrimary tells the core whether new work may start on the primary. blocked is true during a pause or a
 // switchover. s.mu must be held.
 func (s *clientSession) blockPrimary(blocked bool) {
-	sv := s.mu.servers[session.Primary]
+	sv := s.mu.servers[core.Primary]
 	blocked = blocked || sv != nil && sv.stopping
 	s.mu.draining = blocked || s.mu.suspension.active && sv != nil && sv.toPrimary()
 	if s.mu.draining && !blocked {

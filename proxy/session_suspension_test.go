@@ -14,15 +14,15 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // suspensionRig is a proxy whose connections to the primary outlast the lease.
@@ -204,7 +204,7 @@ func (r suspensionRig) testLateWrite() {
 			commit := pgwire.AppendQuery(nil, "COMMIT")
 			s.mu.core.Client(commit)
 			s.emit(new(outputs), commit)
-			if state := s.mu.servers[session.Primary].state; state != writeBlocked {
+			if state := s.mu.servers[core.Primary].state; state != writeBlocked {
 				r.t.Errorf("the write has the state %d, want it blocked", state)
 			}
 		})

@@ -4,20 +4,20 @@ import (
 	"slices"
 
 	"github.com/pgproxy/pgproxy/lb"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
-var _ session.Tenancy = (*sessionEnv)(nil)
+var _ core.Tenancy = (*sessionEnv)(nil)
 
-// Assignments implements session.Tenancy.
+// Assignments implements core.Tenancy.
 func (e *sessionEnv) Assignments(sql []byte) []lb.Assignment { return lb.Assignments(sql, e.settings) }
 
-// SettingsRead implements session.Tenancy.
+// SettingsRead implements core.Tenancy.
 func (e *sessionEnv) SettingsRead(sql []byte) ([]lb.SettingRead, bool) {
 	return lb.SettingsRead(sql, e.settings)
 }
 
-// SchemaRound implements session.Tenancy.
+// SchemaRound implements core.Tenancy.
 func (e *sessionEnv) SchemaRound() uint64 {
 	if e.PrimaryAbsent() {
 		return e.database.LastSeenWriteTo(lb.Tables{Known: true, Schema: true})
@@ -25,7 +25,7 @@ func (e *sessionEnv) SchemaRound() uint64 {
 	return e.database.SchemaRound()
 }
 
-// EmptyByDefault implements session.Tenancy. The health checks examine a setting from its first use on.
+// EmptyByDefault implements core.Tenancy. The health checks examine a setting from its first use on.
 func (e *sessionEnv) EmptyByDefault(name, standby string) bool {
 	observed := e.cluster.Observations()
 	empty := observed[e.cluster.State().Primary].Ready

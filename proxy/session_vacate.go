@@ -4,10 +4,10 @@ import (
 	"context"
 
 	"github.com/pgproxy/pgproxy/lb"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
-var _ session.Vacater = (*sessionEnv)(nil)
+var _ core.Vacater = (*sessionEnv)(nil)
 
 // vacancy is the state of a batch with a statement such as DROP DATABASE.
 type vacancy struct {
@@ -16,10 +16,10 @@ type vacancy struct {
 	cancels  []context.CancelFunc
 }
 
-// Vacate implements session.Vacater.
+// Vacate implements core.Vacater.
 func (e *sessionEnv) Vacate(sql []byte, parameters [][]byte) {
 	s := e.session
-	uses, sv := lb.DatabaseUses(sql, e.settings, parameters), s.mu.servers[session.Primary]
+	uses, sv := lb.DatabaseUses(sql, e.settings, parameters), s.mu.servers[core.Primary]
 	if len(uses) == 0 || sv == nil || s.client.readOnly {
 		return
 	}
@@ -31,11 +31,11 @@ func (e *sessionEnv) Vacate(sql []byte, parameters [][]byte) {
 	v.pending, v.cancels = v.pending+1, append(v.cancels, cancel)
 	s.spawn(func() {
 		defer cancel()
-		e.cluster.Room.Vacate(ctx, &by, uses, func() { s.callCore(func(*session.Core) { v.pending-- }) }, v.answered)
+		e.cluster.Room.Vacate(ctx, &by, uses, func() { s.callCore(func(*core.Core) { v.pending-- }) }, v.answered)
 	})
 }
 
-// Vacating implements session.Vacater.
+// Vacating implements core.Vacater.
 func (e *sessionEnv) Vacating() bool { return e.vacancy != nil && e.vacancy.pending > 0 }
 
 // endVacancy is called after each batch. It lets pgproxy return to the databases that the batch needed.
@@ -56,5 +56,5 @@ func (e *sessionEnv) abandonVacancy() {
 	}
 }
 
-// CloseIdle implements session.Env. It does nothing, because Vacate has closed the connections that the role may close.
-func (*sessionEnv) CloseIdle(session.Slot) {}
+// CloseIdle implements core.Env. It does nothing, because Vacate has closed the connections that the role may close.
+func (*sessionEnv) CloseIdle(core.Slot) {}

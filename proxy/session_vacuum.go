@@ -5,7 +5,7 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 )

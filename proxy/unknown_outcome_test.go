@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"golang.org/x/sys/unix"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/pool"

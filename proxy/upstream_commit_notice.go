@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // commitNoticeAfter is how long a commit must wait before its client gets a notice with the reason.
@@ -45,7 +45,7 @@ func (u *Upstream) notifyCommitWait(why string, notified map[*clientSession]int6
 			continue
 		}
 		if now[s] = a.since; notified[s] != a.since {
-			s.callCore(func(core *session.Core) { core.Notice(why) })
+			s.callCore(func(machine *core.Core) { machine.Notice(why) })
 		}
 	}
 	return now

@@ -10,9 +10,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // connectFor logs in to a server on behalf of the client that made the pool request r.
@@ -83,7 +83,7 @@ func (c *client) adoptAccount(l *pool.BackendConn, p *pool.Pool) {
 //
 // A setting that only the connection has is set back to its default, or skipped if that default is unknown.
 // Settings that the client's startup packet sets, or that a session may not change, are skipped too.
-func (c *client) settingsToRestore(l *pool.BackendConn) []session.Setting {
+func (c *client) settingsToRestore(l *pool.BackendConn) []core.Setting {
 	if l.Key == c.request().Key {
 		return nil
 	}
@@ -92,10 +92,10 @@ func (c *client) settingsToRestore(l *pool.BackendConn) []session.Setting {
 		return nil
 	}
 	had, has := c.Account.SettingList(), login.account.SettingList()
-	var all []session.Setting
+	var all []core.Setting
 	add := func(name, value string) {
 		if def, _ := login.defaults.Of(name); !def.Fixed && !c.setsAtStartup(name) {
-			all = append(all, session.Setting{Name: name, Value: value})
+			all = append(all, core.Setting{Name: name, Value: value})
 		}
 	}
 	for _, s := range had {

@@ -1,8 +1,8 @@
 package proxy
 
 import (
-	"github.com/pgproxy/pgproxy/internal/cleantext"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // Damage is an error with which a server has reported damaged data to a session.
@@ -17,9 +17,9 @@ const damageQueue = 16
 // Damage returns the channel on which the sessions report damaged data. They drop a report if it is full.
 func (u *Upstream) Damage() <-chan Damage { return u.damage }
 
-var _ session.DamageWatcher = (*sessionEnv)(nil)
+var _ core.DamageWatcher = (*sessionEnv)(nil)
 
-// StandbyDamaged implements session.DamageWatcher.
+// StandbyDamaged implements core.DamageWatcher.
 func (e *sessionEnv) StandbyDamaged(backend, message string) {
 	select {
 	case e.session.upstream.damage <- Damage{Standby: backend, Message: cleantext.Message(message)}:
@@ -27,5 +27,5 @@ func (e *sessionEnv) StandbyDamaged(backend, message string) {
 	}
 }
 
-// PrimaryDamaged implements session.DamageWatcher.
+// PrimaryDamaged implements core.DamageWatcher.
 func (e *sessionEnv) PrimaryDamaged(message string) { e.StandbyDamaged("", message) }

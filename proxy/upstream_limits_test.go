@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 func TestClientCounts(t *testing.T) {
@@ -76,7 +76,7 @@ func BenchmarkSweep(b *testing.B) {
 	u.mu.byID = make(map[uint64]*clientSession)
 	for i := range uint64(10_000) {
 		s := &clientSession{upstream: u, cluster: u.cluster, client: testClient(fmt.Sprint("user ", i%20)), id: i}
-		s.mu.core = session.New(nil)
+		s.mu.core = core.New(nil)
 		u.add(s)
 	}
 	b.ReportAllocs()

@@ -6,9 +6,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/routing"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // registerMetrics registers the statement, connection and limit metrics of u with reg.
@@ -88,7 +88,7 @@ func (c connectionCollector) Collect(ch chan<- prometheus.Metric) {
 			pinned[p.Reason]++
 		}
 	}
-	for _, p := range session.AllPins {
+	for _, p := range core.AllPins {
 		ch <- prometheus.MustNewConstMetric(pinnedSessions, prometheus.GaugeValue, float64(pinned[p.Reason]), p.Reason)
 	}
 	for state, n := range states {

@@ -3,8 +3,8 @@ package proxy
 import (
 	"slices"
 
-	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/routing"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 )
 

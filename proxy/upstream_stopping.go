@@ -3,7 +3,7 @@ package proxy
 import (
 	"time"
 
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // A server in a smart shutdown refuses logins and waits for its sessions. They leave it much as in a switchover:
@@ -17,7 +17,7 @@ func (u *Upstream) leaveStoppingServer(backend string, since time.Time) (left bo
 	left = true
 	for _, s := range u.all() {
 		s.locked(func() {
-			for slot := session.Primary; slot <= session.Standby; slot++ {
+			for slot := core.Primary; slot <= core.Standby; slot++ {
 				// A newer connection shows that the server has been started again.
 				if sv := s.mu.servers[slot]; sv != nil && sv.serverConn.Backend == backend && sv.serverConn.Created.Before(since) && !s.over() {
 					s.leaveStopping(sv, time.Since(since))
@@ -36,7 +36,7 @@ func (s *clientSession) leaveStopping(sv *attachedConn, stopping time.Duration) 
 	switch {
 	case stopping >= hold.Drain && (!runs || stopping >= hold.Timeout):
 		s.serverLost(sv.slot, sv)
-	case sv.slot == session.Standby:
+	case sv.slot == core.Standby:
 		s.mu.core.ReleaseStandby()
 	default:
 		sv.stopping = true

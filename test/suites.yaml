@@ -28,39 +28,42 @@
 
 names:
   # The product by topic. A new package must be in one of these lists.
-  sessions: >-
-    proxy proxy/session proxy/pool proxy/console proxy/internal/... internal/pgwire internal/signalsql
+  sessions: proxy proxy/core proxy/pool proxy/console proxy/internal/... internal/postgres/pgwire internal/postgres/signalsql
   sockets: >-
-    proxy/netpoll proxy/admission proxy/auth proxy/backend internal/certfile internal/cpulimit internal/exhaustion
-    internal/halfopen internal/loginlog internal/osuser internal/pgaddr internal/unixsocket
+    proxy/netpoll proxy/admission proxy/auth proxy/backend internal/host/certfile internal/host/cpulimit
+    internal/host/exhaustion internal/host/osuser internal/network/halfopen internal/network/unixsocket
+    internal/postgres/loginlog internal/postgres/pgaddr
   routing: lb internal/routing
   decisions: >-
-    failover failover/internal/plan internal/cluster internal/cause internal/planned internal/takeover internal/timing watchdog/lease
+    failover failover/agent/plan internal/cluster internal/cluster/cause internal/cluster/planned internal/cluster/timing
+    watchdog/lease watchdog/takeover
   members: >-
-    cmd/pgproxy/internal/member watchdog watchdog/vip health internal/identity internal/outcome internal/pgprobe
-    internal/dialfault internal/hostnames internal/suspend
+    cmd/pgproxy/internal/member watchdog watchdog/vip health internal/outcome internal/host/suspend
+    internal/joining/identity internal/network/dialfault internal/network/hostnames internal/postgres/pgprobe
   agent: >-
-    failover/agent/... internal/atomicfile internal/claim internal/keepalive internal/libpq internal/pgconf
-    internal/pgdata internal/pgproc internal/pgwal internal/readiness internal/run internal/volumes
-  disk: failover/drbd internal/diskowner
-  setup: cmd/pgproxy/internal/setup internal/founding internal/hbablock internal/invite
+    failover/agent/... internal/cluster/readiness internal/host/atomicfile internal/host/run internal/host/volumes
+    internal/postgres/claim internal/postgres/keepalive internal/postgres/libpq internal/postgres/pgconf
+    internal/postgres/pgdata internal/postgres/pgproc internal/postgres/pgwal
+  disk: failover/drbd internal/cluster/diskowner
+  setup: cmd/pgproxy/internal/setup internal/joining/founding internal/joining/invite internal/postgres/hbablock
   operator: >-
-    cmd/pgproxy cmd/pgproxy-pcp configs pcp/... internal/diagnosis internal/hook internal/public internal/secretfile
+    cmd/pgproxy cmd/pgproxy-pcp configs pcp/... internal/cluster/diagnosis internal/cluster/public internal/hook
+    internal/host/secretfile
   basics: >-
-    cmd/pgproxy/internal/logqueue cmd/pgproxy/internal/redact internal/cleantext internal/inputlimit internal/logthrottle internal/manpage
-    internal/notify internal/shellquote internal/sqlquote internal/textfile internal/version
+    cmd/pgproxy/internal/logqueue cmd/pgproxy/internal/redact internal/text/... internal/host/inputlimit
+    internal/logthrottle internal/notify internal/postgres/sqlquote internal/version
 
   # Narrower topics. "x..." includes every path that begins with x.
   packaging: >-
     packaging/... -packaging/site/... systemd/... scripts/package.sh scripts/clean-debian.sh tools/package/... tools/image
   major: >-
-    internal/pgupgrade cmd/pgproxy/internal/setup/upgrade... failover/agent/upgrade... pcp/upgrade...
+    internal/postgres/pgupgrade cmd/pgproxy/internal/setup/upgrade... failover/agent/upgrade... pcp/upgrade...
     cmd/pgproxy/upgrade.go cmd/pgproxy/internal/member/upgrade.go failover/decide_upgrade.go
-    failover/internal/plan/upgrade.go internal/cluster/upgrade.go pcp/console/upgrade.go scripts/upgrade-versions.sh
+    failover/agent/plan/upgrade.go internal/cluster/upgrade.go pcp/cli/upgrade.go scripts/upgrade-versions.sh
   programs: >-
     failover/agent failover/agent/internal/local failover/agent/internal/datadir scripts/postgres-version.sh
     scripts/debian-programs.sh
-  links: watchdog/... internal/timing
+  links: watchdog/... -watchdog/takeover internal/cluster/timing
   chaos: test/failover/chaos
   version_tests: failover/agent/... test/failover test/routing
 
@@ -92,7 +95,7 @@ suites:
     needs: build deps-test
     folders: >-
       $sessions $sockets $routing $decisions $members $agent $disk $setup $operator $basics cmd/pgproxy-demo
-      configs/importer internal/patroni internal/pgupgrade proxy/testdata/wire/... deploy/... packaging/... systemd/...
+      configs/importer internal/patroni internal/postgres/pgupgrade proxy/testdata/wire/... deploy/... packaging/... systemd/...
       scripts/... go.mod go.sum Makefile
     steps:
       # The slowest packages start first, so that they do not run alone at the end.
@@ -110,18 +113,18 @@ suites:
     takes: 1m
     steps:
       - test: >-
-          watchdog proxy/session proxy/pool proxy/internal/... configs/... failover failover/internal/plan watchdog/lease
-          internal/archtest internal/cluster/... internal/founding internal/hook internal/identity internal/invite internal/outcome
-          internal/patroni internal/pgwire internal/planned internal/public internal/readiness internal/takeover internal/timing test/suites
+          watchdog watchdog/lease watchdog/takeover proxy/core proxy/pool proxy/internal/... configs/... failover
+          failover/agent/plan internal/archtest internal/cluster/... internal/joining/... internal/hook internal/outcome
+          internal/patroni internal/postgres/pgwire test/suites
         with: [short]
 
   - name: ci-computing
     about: short simulations of clusters and sessions, and the work per statement
     stage: ci
     takes: 40s
-    folders: $decisions $disk $routing proxy/session internal/pgwire
+    folders: $decisions $disk $routing proxy/core internal/postgres/pgwire
     steps:
-      - {test: test/simulation test/work proxy/session, with: [short], env: GOGC=400}
+      - {test: test/simulation test/work proxy/core, with: [short], env: GOGC=400}
 
   # The distribution of reads depends on how fast the standbys replay WAL, and the interventions have short waits. So no
   # other package runs at the same time.
@@ -227,7 +230,7 @@ suites:
     steps:
       - test: >-
           health pcp/... bench cmd/... configs/... failover/... internal/... lb proxy/... watchdog/...
-          -proxy -proxy/session -failover/agent -watchdog -internal/testing/... -cmd/pgproxy-demo
+          -proxy -proxy/core -failover/agent -watchdog -internal/testing/... -cmd/pgproxy-demo
         skip: ^TestDrawnRestores$
         with: [race]
       # The timers of a synctest bubble share one context of the race detector, which can crash if two threads run them
@@ -241,7 +244,7 @@ suites:
     stage: release
     takes: 9m
     needs: deps-test deps-failover
-    folders: $agent failover/internal/plan
+    folders: $agent
     steps:
       - {test: failover/agent, with: [race]}
 
@@ -252,7 +255,7 @@ suites:
     needs: deps-test
     folders: $sessions $sockets
     steps:
-      - {test: proxy proxy/session, with: [race]}
+      - {test: proxy proxy/core, with: [race]}
 
   - name: sessions
     about: scripted sessions, random sessions and real drivers, compared with a direct connection
@@ -298,7 +301,7 @@ suites:
     stage: release
     takes: 6m
     needs: build deps-failover
-    folders: $decisions $agent cmd/pgproxy/internal/member configs pcp pcp/console internal/hbablock
+    folders: $decisions $agent cmd/pgproxy/internal/member configs pcp pcp/cli internal/postgres/hbablock
     steps:
       # Five of these clusters at a time raise the load above 10 on two CPUs.
       - {test: test/failover, run: $maintenance, with: [memory], flags: -parallel 2}
@@ -359,7 +362,7 @@ suites:
     stage: release
     takes: 3m
     needs: deps-failover deps-restore postgresql-13 postgresql-14 postgresql-16 postgresql-17 postgresql-18 postgresql-19
-    folders: internal/pgwal internal/pgproc cmd/pgproxy/internal/setup/restore...
+    folders: internal/postgres/pgwal internal/postgres/pgproc cmd/pgproxy/internal/setup/restore...
     steps:
       - test: cmd/pgproxy/internal/setup
         run: ^TestDrawnRestores$
@@ -462,7 +465,7 @@ suites:
         with: [race]
         flags: -p 1
       # A build with the race detector leaves out the tests that measure memory.
-      - {test: proxy/session test/balancer test/clusters watchdog, flags: -p 1}
+      - {test: proxy/core test/balancer test/clusters watchdog, flags: -p 1}
 
   - name: sites
     about: failovers, maintenance and disasters at two and three sites with a round trip of 40 ms
@@ -517,7 +520,7 @@ suites:
     stage: change
     takes: 2m
     needs: build deps-clients deps-failover
-    folders: proxy proxy/session failover/agent
+    folders: proxy proxy/core failover/agent
     steps:
       - test: test/clients
       - {test: test/clients, run: ^TestManyClients, with: [race]}
@@ -554,7 +557,7 @@ suites:
     stage: change
     takes: 12m
     needs: build packages-deps pacemaker-deps patroni-deps
-    folders: $setup pcp/console
+    folders: $setup pcp/cli
     steps:
       - {test: test/packages, run: ^TestMonth|^TestFrom}
 
@@ -600,7 +603,7 @@ suites:
     stage: change
     takes: 10m
     needs: conversion-deps
-    folders: internal/pgupgrade
+    folders: internal/postgres/pgupgrade
     steps:
       - {test: test/conversion, env: PGPROXY_REGRESSION_SUITE=$PWD/bin/regression-oldest}
 
@@ -618,7 +621,7 @@ suites:
     stage: change
     takes: 20m
     needs: build packages-deps deps-failover
-    folders: internal/readiness failover/agent/readiness... failover/agent/internal/check failover/agent/internal/local cmd/pgproxy/internal/member/readiness.go
+    folders: internal/cluster/readiness failover/agent/readiness... failover/agent/internal/check failover/agent/internal/local cmd/pgproxy/internal/member/readiness.go
     steps:
       - {test: test/packages, run: ^TestActs$, flags: "-act-seed ${ACT_SEED:-$RUN_SEED}"}
 
@@ -688,7 +691,7 @@ suites:
     takes: 13m
     needs: build deps-failover postgresql-17 postgresql-18
     folders: >-
-      failover/agent/internal/logical failover/agent/slots... failover/decide_logical.go failover/internal/plan/logical.go
+      failover/agent/internal/logical failover/agent/slots... failover/decide_logical.go failover/agent/plan/logical.go
       internal/cluster/logical... pcp/slots.go
     uses: $chaos
     steps:
@@ -725,7 +728,7 @@ suites:
     stage: change
     takes: 5m
     needs: build frameworks-deps
-    folders: proxy/session test/acceptance/go.mod test/acceptance/go.sum
+    folders: proxy/core test/acceptance/go.mod test/acceptance/go.sum
     steps:
       - test: test/acceptance/frameworks
 
@@ -734,7 +737,7 @@ suites:
     stage: change
     takes: 4m
     needs: build deps-applications
-    folders: proxy/session
+    folders: proxy/core
     steps:
       - {test: test/applications, flags: -v}
 
@@ -743,7 +746,7 @@ suites:
     stage: change
     takes: 15m
     needs: build regress-deps
-    folders: proxy/session scripts/regression-suite.sh
+    folders: proxy/core scripts/regression-suite.sh
     steps:
       - {test: test/acceptance/regress, env: PGPROXY_REGRESSION_SUITE=$PWD/bin/regression, flags: -timeout 1h}
 
@@ -761,7 +764,7 @@ suites:
     stage: change
     takes: 2m
     needs: build deps-frameworks
-    folders: proxy/admission proxy/session proxy/pool
+    folders: proxy/admission proxy/core proxy/pool
     steps:
       - {test: test/drivers, run: ^TestConnectingPage$|^TestPools}
 

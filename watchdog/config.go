@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/takeover"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
+	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
 // Config is the `watchdog` section of the configuration. If Listen and Members are empty, the member is

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgproxy/pgproxy/internal/hostnames"
-	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
+	"github.com/pgproxy/pgproxy/internal/network/hostnames"
 )
 
 // maxDialDelay is how long an attempt to connect may take before the member's next address is tried too.

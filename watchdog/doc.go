@@ -3,7 +3,7 @@
 // backends: package failover makes those, based on the members' reports.
 //
 // The package is built on hashicorp/raft. Members share a secret and connect to each other with mutual TLS
-// (internal/identity). One port carries two protocols: Raft's own, and HTTP with JSON bodies for calls
+// (internal/joining/identity). One port carries two protocols: Raft's own, and HTTP with JSON bodies for calls
 // between members. A host with a join token uses the same port (guests.go).
 // A standalone pgproxy runs the same code as a Raft cluster of one, and opens no port.
 //

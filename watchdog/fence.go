@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/run"
-	"github.com/pgproxy/pgproxy/internal/takeover"
+	"github.com/pgproxy/pgproxy/internal/host/run"
+	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
 // Fence is the section watchdog.fence.

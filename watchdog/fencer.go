@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/takeover"
+	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
 // fenceRetry is the pause after a failed run of the fence agent.

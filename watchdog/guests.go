@@ -13,11 +13,11 @@ import (
 	"unicode"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/identity"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 )
 
-// A guest is a host that is not a member yet, and uses a join token on the members' port (internal/invite).
+// A guest is a host that is not a member yet, and uses a join token on the members' port (internal/joining/invite).
 
 const (
 	maxGuests = 8 // requests of guests that one member handles concurrently

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/suspend"
+	"github.com/pgproxy/pgproxy/internal/host/suspend"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
 )
 
 // pingRequest is the request that checks a link. net/http responds to it without calling a handler, so it

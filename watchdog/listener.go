@@ -14,10 +14,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pgproxy/pgproxy/internal/halfopen"
-	"github.com/pgproxy/pgproxy/internal/identity"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 )
 
 // These are the ALPN names (RFC 7301) of the members' two protocols. The port also serves invite.Protocol.

@@ -17,7 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/hostnames"
+	"github.com/pgproxy/pgproxy/internal/network/hostnames"
 )
 
 // TestElectionsWithoutNameServer loses the leader during a DNS outage, and then restarts all members. They also listen on their names.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/dialfault"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
+	"github.com/pgproxy/pgproxy/internal/network/dialfault"
 )
 
 // A link's pings are small and use an open connection, so they pass a firewall that admits no new connection, and a

@@ -17,8 +17,8 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/takeover"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
+	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // Raft keeps a leader whose small heartbeats pass, even if it can do nothing else. Such a leader resigns: it stops

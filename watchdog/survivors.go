@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/takeover"
+	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
 // watchSurvivors keeps peers.survivors current while this member has no lease. The other members must be stopped for

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/suspend"
+	"github.com/pgproxy/pgproxy/internal/host/suspend"
 )
 
 // TestNoLeaseOutlivesASleep checks that a suspend of the machine ends the lease, although the monotonic clock

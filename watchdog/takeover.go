@@ -12,10 +12,10 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/takeover"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
+	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
 // TakeoverPlan describes what a takeover by this member would do.

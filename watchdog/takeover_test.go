@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/takeover"
+	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
 const testStartWait = 10 * time.Second

@@ -8,7 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
 )
 
 // TestCheckUnique starts a process as h1 on a further host, next to a running cluster.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
-	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // installation describes a virtualCluster.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/outcome"
-	"github.com/pgproxy/pgproxy/internal/timing"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // The kinds of a virtualSilence. A lost carrier concerns a separate network for the clients.

@@ -4,10 +4,10 @@ package main
 import (
 	"os"
 
-	"github.com/pgproxy/pgproxy/pcp/console"
+	"github.com/pgproxy/pgproxy/pcp/cli"
 )
 
 // version is set by the linker in Makefile builds. It is empty otherwise.
 var version string
 
-func main() { os.Exit(console.Main("pgproxy-pcp", version)) }
+func main() { os.Exit(cli.Main("pgproxy-pcp", version)) }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgproxy/pgproxy/internal/manpage"
+	"github.com/pgproxy/pgproxy/internal/text/manpage"
 )
 
 // commands returns the subcommands that this package provides. The operator commands come from package

@@ -17,7 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/logqueue"
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/failover/drbd"
-	"github.com/pgproxy/pgproxy/internal/unixsocket"
+	"github.com/pgproxy/pgproxy/internal/network/unixsocket"
 )
 
 // diskCommand implements pgproxy disk, the service that performs the DRBD and mount operations that need root

@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/configs/importer"
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
-	"github.com/pgproxy/pgproxy/internal/secretfile"
+	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/secretfile"
 )
 
 // maxImportFile is the size limit of each imported file, in bytes. A userlist.txt with 50,000 SCRAM verifiers fits.

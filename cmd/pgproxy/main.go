@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/libpq"
-	"github.com/pgproxy/pgproxy/pcp/console"
+	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
+	"github.com/pgproxy/pgproxy/pcp/cli"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
@@ -30,8 +30,8 @@ const (
 
 func main() {
 	libpq.ForgetEnvironment()
-	if console.Takes(os.Args[1:]) && !isUpgradeHostCommand(os.Args[1:]) {
-		os.Exit(console.Main("pgproxy", version))
+	if cli.Takes(os.Args[1:]) && !isUpgradeHostCommand(os.Args[1:]) {
+		os.Exit(cli.Main("pgproxy", version))
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	// The first signal starts a graceful shutdown. A second signal terminates the process immediately.
@@ -119,7 +119,7 @@ Exit status, unless the help of a command says otherwise:
 				return usageError{errors.New("no command given; see pgproxy --help")}
 			}
 			err := fmt.Errorf("unknown command %q; see pgproxy --help", args[0])
-			if ours := console.OurWord(args[0]); ours != "" {
+			if ours := cli.OurWord(args[0]); ours != "" {
 				err = fmt.Errorf("unknown command %q; pgproxy equivalent: %s", args[0], ours)
 			} else if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 				err = fmt.Errorf("unknown command %q; did you mean %s?", args[0], near[0])
@@ -139,7 +139,7 @@ Exit status, unless the help of a command says otherwise:
 		}
 		root.AddCommand(cmd)
 	}
-	for _, cmd := range console.Commands() {
+	for _, cmd := range cli.Commands() {
 		if cmd.Name() == "upgrade" {
 			cmd.AddCommand(upgradeHostCommands()...)
 		}

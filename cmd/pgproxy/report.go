@@ -23,7 +23,7 @@ import (
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/redact"
 	"github.com/pgproxy/pgproxy/pcp"
-	"github.com/pgproxy/pgproxy/pcp/console"
+	"github.com/pgproxy/pgproxy/pcp/cli"
 )
 
 // reportedCommands lists the commands whose output a report has. The commands sessions and routing show statements.
@@ -183,7 +183,7 @@ func (c *reportCommand) addMembers(ctx context.Context, socket string) {
 // addOutput runs an operator command. Its exit status does not matter, because status fails whenever there is a problem.
 func (c *reportCommand) addOutput(ctx context.Context, socket, command string) {
 	var stdout, stderr strings.Builder
-	status := console.Run(ctx, version, append(strings.Fields(command), "--socket", socket), &stdout, &stderr)
+	status := cli.Run(ctx, version, append(strings.Fields(command), "--socket", socket), &stdout, &stderr)
 	if status != exitOK && stdout.Len() == 0 {
 		c.miss(command, strings.TrimPrefix(strings.TrimSpace(stderr.String()), "pgproxy: "))
 		return

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/textfile"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // section is one entry of [databases] or [users] in pgbouncer.ini.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/textfile"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // pgpoolAuthentication converts pool_hba.conf and pool_passwd. pgpool-II needs an entry in pool_passwd for

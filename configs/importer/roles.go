@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

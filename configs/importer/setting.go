@@ -10,7 +10,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 )
 
 // setting is a parameter from an input file, with its value and position.

@@ -32,7 +32,7 @@ groups:
         annotations:
           summary: "Clients cannot write; pgproxy status shows the cause"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/troubleshooting.md#the-first-line-of-status
-      # Generated from internal/diagnosis/kinds.go by `make docs`.
+      # Generated from internal/cluster/diagnosis/kinds.go by `make docs`.
       - alert: PgproxyNotReplaced
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="not_replaced"}) == 1
         for: 1m

@@ -26,9 +26,10 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/timelines"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
-	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 const (
@@ -443,7 +444,7 @@ func (a *Agent) saveLayout(s inspection) error {
 	dir := a.server.DataDir()
 	l := s.layout
 	l.StandbyName = *a.originalName.Load()
-	if (View{Backend: a.deps.Backend, State: a.deps.State(), Server: s.Server, PrimaryOf: a.server.Layout().PrimaryOf}).IsPrimary() {
+	if (plan.View{Backend: a.deps.Backend, State: a.deps.State(), Server: s.Server, PrimaryOf: a.server.Layout().PrimaryOf}).IsPrimary() {
 		l.PrimaryOf = s.Timeline
 	}
 	l.Startup = a.hostStartup(s.pid, a.server.Layout().Startup)

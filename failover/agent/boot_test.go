@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/volumes"
 )
 
 // TestStartAfterBoot checks that the agent waits for an absent volume, and then creates a missing socket directory.

@@ -6,8 +6,8 @@ import (
 	"sync"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
-	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
 )
 
 // watchCertificate makes a connection with config record the certificate of backend, if agent.replication.options

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -26,7 +27,7 @@ func TestConfirmationLastsOneLease(t *testing.T) {
 				Backend: "h2", State: func() *cluster.State { return state }, Bounds: func() Bounds { return Bounds{Lease: c.lease} },
 				Confirm: func(context.Context, string) error { time.Sleep(c.took); return nil },
 			}}
-			if err := a.confirm(t.Context(), &task{step: Step{Action: ActionRebuild}, state: state}); (err == nil) != c.valid {
+			if err := a.confirm(t.Context(), &task{step: plan.Step{Action: plan.ActionRebuild}, state: state}); (err == nil) != c.valid {
 				t.Errorf("lease %v, confirmed after %v: got the error %v, want valid = %v", c.lease, c.took, err, c.valid)
 			}
 		})

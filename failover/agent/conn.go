@@ -12,9 +12,9 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/keepalive"
-	"github.com/pgproxy/pgproxy/internal/libpq"
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/postgres/keepalive"
+	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
 )
 
 // connectTimeout limits a connection attempt to another server.

@@ -7,9 +7,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
 )
 
 // TestLogNotRead checks that a cleanly shut down primary is neither rewound nor rebuilt just because pgproxy

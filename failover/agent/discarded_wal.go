@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // lossTimeout limits the time spent reading the WAL that is about to be discarded, because the rewind or

@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
 )
 
 // These are the amounts of free disk space, in bytes, that are required in addition to the copied files.

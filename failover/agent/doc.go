@@ -5,7 +5,7 @@
 // reports the result as a cluster.Local. It never calls another agent. Next is a pure function that derives
 // the next step from the cluster state and the current condition of the server, so correctness does not
 // depend on having seen an event, and the agent may be killed at any time. The pure code is in package
-// failover/internal/plan. Before an irreversible step, the agent asks the leader to confirm that the cluster state is
+// failover/agent/plan. Before an irreversible step, the agent asks the leader to confirm that the cluster state is
 // still current (S3).
 //
 // The agent runs as the operating system user of the server. The operator has to provide only a role with the

@@ -8,7 +8,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // maxWeaknesses is the maximum number of unsafe settings that one problem lists.

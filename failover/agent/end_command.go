@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
-	"github.com/pgproxy/pgproxy/internal/shellquote"
+	"github.com/pgproxy/pgproxy/internal/text/shellquote"
 )
 
 // PostgreSQL runs recovery_end_command in the middle of a promotion. It waits for the command, and shuts down if the

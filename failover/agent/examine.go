@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/commits"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 

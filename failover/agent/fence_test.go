@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -14,9 +15,9 @@ func TestPauseIsNoReasonToFence(t *testing.T) {
 	const usual, fenceAfter = 4 * time.Second, 10 * time.Second
 	start := time.Now()
 	fencedAfter := func(pause time.Duration) time.Duration {
-		v := View{
+		v := plan.View{
 			Backend: "h1", State: &cluster.State{Primary: "h1", Timeline: 3, SystemID: 7}, QuorumUntil: start, FenceAfter: fenceAfter,
-			Server: Server{State: cluster.ServerPrimary, Timeline: 3},
+			Server: plan.Server{State: cluster.ServerPrimary, Timeline: 3},
 		}
 		v.SetNow(start, usual)
 		for awake := time.Duration(0); ; awake += time.Second {

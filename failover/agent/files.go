@@ -11,7 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 )
 
 // files gives access to the agent's state files in data_dir/agent.
@@ -63,11 +63,11 @@ func passfileLine(user, password string) string {
 
 // read returns what the agent has recorded on disk about rewinds, rebuilds and fencing. Next needs that to
 // choose a step.
-func (f files) read(dataDir string) (Files, error) {
-	var out Files
+func (f files) read(dataDir string) (plan.Files, error) {
+	var out plan.Files
 	m, err := disk.ReadJSON[marker](f.path("marker.json"))
 	if err != nil {
-		return Files{}, err
+		return plan.Files{}, err
 	}
 	if m != nil {
 		out.InPlace = m.InPlace
@@ -82,17 +82,17 @@ func (f files) read(dataDir string) (Files, error) {
 	out.Fenced = disk.Exists(f.path("fenced"))
 	swap, err := f.swap()
 	if err != nil {
-		return Files{}, err
+		return plan.Files{}, err
 	}
 	out.Left = swap != nil
 	out.Moving = swap != nil && swap.Phase == swapMoving
 	text, err := os.ReadFile(f.path("rebuilt"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return Files{}, fmt.Errorf("read the agent's files: %w", err)
+		return plan.Files{}, fmt.Errorf("read the agent's files: %w", err)
 	}
 	if err == nil {
 		if out.Rebuilt, err = strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64); err != nil {
-			return Files{}, fmt.Errorf("read %s: %w", f.path("rebuilt"), err)
+			return plan.Files{}, fmt.Errorf("read %s: %w", f.path("rebuilt"), err)
 		}
 	}
 	// Read this file last, because setRebuilt writes it first. A restored server must never appear complete.

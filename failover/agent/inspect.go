@@ -19,13 +19,13 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/exhaustion"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/pgdata"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgdata"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 // inspection is the result of one observation of the local server.
@@ -33,8 +33,8 @@ type inspection struct {
 	began time.Time
 	ended time.Time
 	pid   int // process ID of the postmaster; 0 if there is none
-	Server
-	files      Files
+	plan.Server
+	files      plan.Files
 	filesErr   error
 	volumeErr  error        // why the visible files may not be those of the server; the agent then runs no step
 	layout     local.Layout // paths and settings of the server; zero unless it responded to the query
@@ -405,7 +405,7 @@ func (a *Agent) upstreamBackend(conninfo, slot string) string {
 			return b.Name
 		}
 	}
-	return Elsewhere
+	return plan.Elsewhere
 }
 
 // slotOn returns the name of the replication slot that this server uses on b. It returns "" if b has no agent

@@ -12,8 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/timelines"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
-	"github.com/pgproxy/pgproxy/internal/claim"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/postgres/claim"
 )
 
 // addKeepers creates the keepers of the packages below the agent, and passes each what it declares.

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -41,7 +42,7 @@ func TestZombiePostmaster(t *testing.T) {
 	}
 	h2.run()
 	h2.waitStreaming("h1")
-	if n := counted(t, h2.agent.metrics.steps.WithLabelValues(ActionStartStandby.String(), "failed")); n != 0 {
+	if n := counted(t, h2.agent.metrics.steps.WithLabelValues(plan.ActionStartStandby.String(), "failed")); n != 0 {
 		t.Errorf("%d attempts have failed", n)
 	}
 }
@@ -80,7 +81,7 @@ func TestLocksAfterPowerFailure(t *testing.T) {
 		}
 		h2.run()
 		h2.waitStreaming("h1")
-		if n := counted(t, h2.agent.metrics.steps.WithLabelValues(ActionStartStandby.String(), "failed")); n != 0 {
+		if n := counted(t, h2.agent.metrics.steps.WithLabelValues(plan.ActionStartStandby.String(), "failed")); n != 0 {
 			t.Errorf("%s: %d attempts have failed, want none", c.name, n)
 		}
 	}

@@ -10,14 +10,14 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/update"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
 // loop holds the state of the agent's main loop. Only the goroutine of Run accesses it.
 type loop struct {
 	a    *Agent
-	view View
+	view plan.View
 
 	last          inspection
 	fresh         bool // true if the last inspection is recent enough to show the effects of the last step
@@ -33,7 +33,7 @@ type loop struct {
 
 	task           *task
 	lastProgress   *taskProgress // progress of the last task that has ended
-	lastAction     Action        // action of the running task, or else of the last task
+	lastAction     plan.Action   // action of the running task, or else of the last task
 	taskEndedAt    time.Time     // when the last task ended
 	mayHaveStopped bool          // true if a step may have stopped the server since it was last seen running
 	// dataDirMissingAt is when the data directory was last seen to be missing. It is used to detect that
@@ -71,8 +71,8 @@ func newLoop(a *Agent) *loop {
 	now := time.Now()
 	return &loop{
 		a: a,
-		view: View{
-			Backend: a.deps.Backend, Tried: make(map[Action]Attempt), Stopped: a.files.stopCause(), QuorumUntil: now,
+		view: plan.View{
+			Backend: a.deps.Backend, Tried: make(map[plan.Action]plan.Attempt), Stopped: a.files.stopCause(), QuorumUntil: now,
 			Managed: a.deps.Managed, HasCommand: len(a.cfg.RebuildCommand) > 0, StallTimeout: a.stallTimeout,
 		},
 		inspections: make(chan inspection), taskDone: make(chan error), housekeepingDone: make(chan housekeepingResult),
@@ -237,7 +237,7 @@ func (l *loop) trackChanges(s inspection) {
 	case !l.dataDirMissingAt.IsZero() && s.dataDirCreated.After(l.dataDirMissingAt) && l.task == nil && !s.files.Left:
 		// Someone other than the agent has filled the data directory: its files were created after it was
 		// seen to be missing. Older files would only mean that the disk was mounted late.
-		l.setStopped(StoppedFilled)
+		l.setStopped(plan.StoppedFilled)
 	}
 	if s.inconclusive() {
 		return
@@ -254,8 +254,8 @@ func (l *loop) trackChanges(s inspection) {
 		// The server is running, so clear the reason why it was stopped. The exception is a server that was
 		// already shutting down when the agent started. The previous agent process may have stopped it, so it
 		// keeps StoppedBeforeAgent.
-		if v.DownSince = (time.Time{}); !s.shuttingDown() || v.Stopped != StoppedBeforeAgent {
-			l.setStopped(StoppedUnknown)
+		if v.DownSince = (time.Time{}); !s.shuttingDown() || v.Stopped != plan.StoppedBeforeAgent {
+			l.setStopped(plan.StoppedUnknown)
 		}
 		l.binaryStamp, v.CrashedAgain = s.binaryStamp, false
 		// The server is running, so no earlier step has stopped it. That does not follow while a step is
@@ -268,16 +268,16 @@ func (l *loop) trackChanges(s inspection) {
 		if v.DownSince.IsZero() {
 			v.DownSince = s.began
 			switch {
-			case v.Stopped == StoppedBeforeAgent || l.mayHaveStopped || l.task != nil || s.State != cluster.ServerStopped:
+			case v.Stopped == plan.StoppedBeforeAgent || l.mayHaveStopped || l.task != nil || s.State != cluster.ServerStopped:
 			case s.Clean && l.last.began.Before(l.attachedAt): // The shutdown may have preceded the attach.
 			case s.Clean:
-				l.setStopped(StoppedByOperator)
+				l.setStopped(plan.StoppedByOperator)
 			default:
 				v.CrashedAgain, l.crashedAt = s.began.Sub(l.crashedAt) < cluster.CrashWindow, s.began
 			}
 		}
 		// No package has stopped the server, so a later update must not start it.
-		if v.Stopped == StoppedByOperator && l.binaryStamp != "" && !update.PackageManagerRunning() && l.a.binaryStamp() == l.binaryStamp {
+		if v.Stopped == plan.StoppedByOperator && l.binaryStamp != "" && !update.PackageManagerRunning() && l.a.binaryStamp() == l.binaryStamp {
 			l.binaryStamp = ""
 		}
 	}
@@ -293,7 +293,7 @@ func (l *loop) trackChanges(s inspection) {
 
 // setStopped records why the server is not running. It also calls saveStopCause, so that a cause such as a
 // manual shutdown survives a restart of pgproxy but not a reboot.
-func (l *loop) setStopped(cause StopCause) {
+func (l *loop) setStopped(cause plan.StopCause) {
 	if l.view.Stopped == cause {
 		return
 	}
@@ -315,7 +315,7 @@ func (l *loop) applyState(now *cluster.State) {
 	}
 	if was != nil && was.Restore != nil {
 		l.dataDirMissingAt = time.Time{}
-		l.setStopped(StoppedBeforeAgent)
+		l.setStopped(plan.StoppedBeforeAgent)
 	}
 	if was == nil || was == now {
 		return
@@ -327,8 +327,8 @@ func (l *loop) applyState(now *cluster.State) {
 	if isDetached(was) && !isDetached(now) {
 		// An operator has attached the backend again. Forget the manual shutdown, so that the agent may start
 		// the server.
-		if l.attachedAt = time.Now(); v.Stopped == StoppedByOperator {
-			l.setStopped(StoppedUnknown)
+		if l.attachedAt = time.Now(); v.Stopped == plan.StoppedByOperator {
+			l.setStopped(plan.StoppedUnknown)
 		}
 	}
 	if primaryOf(was) != primaryOf(now) {
@@ -350,7 +350,7 @@ func (l *loop) advance(ctx context.Context) {
 	v.PrimaryOf = l.a.server.Layout().PrimaryOf
 	v.LostWAL = l.a.comparer.current().Ahead != ""
 	if l.a.deps.Disk != nil {
-		v.Disk = DiskView{Shared: true, Usable: l.a.deps.Disk()}
+		v.Disk = plan.DiskView{Shared: true, Usable: l.a.deps.Disk()}
 	}
 	if until := l.a.deps.QuorumUntil(); until.After(v.QuorumUntil) {
 		v.QuorumUntil = until
@@ -370,11 +370,11 @@ func (l *loop) advance(ctx context.Context) {
 		l.restoreDisabledFor = o.ID
 		l.a.background.Go(func() { l.a.disableRestoreForSwitchover(ctx) })
 	}
-	s := Next(*v)
+	s := plan.Next(*v)
 	if l.task != nil {
 		// A rebuild can take hours. If the old server's slots were not advanced meanwhile, they would retain
 		// WAL on the disk that the rebuild needs.
-		if l.task.step.Action == ActionRebuild {
+		if l.task.step.Action == plan.ActionRebuild {
 			l.maybeStartHousekeeping(ctx)
 		}
 		l.preempt(s)
@@ -384,54 +384,54 @@ func (l *loop) advance(ctx context.Context) {
 		return
 	}
 	// Housekeeping saves the server's paths and configuration files, which a switch of the version replaces.
-	if s.Action != ActionSwitchVersion {
+	if s.Action != plan.ActionSwitchVersion {
 		l.maybeStartHousekeeping(ctx)
 	} else if l.housekeepingRuns {
 		return
 	}
-	if s.Action != ActionNone {
+	if s.Action != plan.ActionNone {
 		l.beginTask(ctx, s)
 	}
 }
 
 // primaryOf returns a string that identifies the primary and the timeline in the cluster state s.
 func primaryOf(s *cluster.State) string {
-	return Step{Source: s.Primary, Operation: uint64(s.Timeline)}.String()
+	return plan.Step{Source: s.Primary, Operation: uint64(s.Timeline)}.String()
 }
 
 // preempt cancels the running task if s, the step that is needed now, is more urgent and the task can safely
 // be interrupted.
-func (l *loop) preempt(s Step) {
+func (l *loop) preempt(s plan.Step) {
 	switch l.task.step.Action {
-	case ActionRebuild, ActionRewind, ActionStartStandby, ActionRestartStandby, ActionFollow, ActionDetach, ActionCheckpoint, ActionCleanUp, ActionExamine:
-	case ActionStopClean, ActionStartPrimary, ActionRestartPrimary:
+	case plan.ActionRebuild, plan.ActionRewind, plan.ActionStartStandby, plan.ActionRestartStandby, plan.ActionFollow, plan.ActionDetach, plan.ActionCheckpoint, plan.ActionCleanUp, plan.ActionExamine:
+	case plan.ActionStopClean, plan.ActionStartPrimary, plan.ActionRestartPrimary:
 		// These steps last as long as the server works. A stop for safety does not wait for that (S2, S7), and neither does a
 		// switchover that the leader has given up.
-		if s.Action == ActionKill || s.Action == ActionStopHard || s.Action == ActionFence || s.Action == ActionRestartPrimary && l.task.step.Action == ActionStopClean {
+		if s.Action == plan.ActionKill || s.Action == plan.ActionStopHard || s.Action == plan.ActionFence || s.Action == plan.ActionRestartPrimary && l.task.step.Action == plan.ActionStopClean {
 			l.task.cancel()
 		}
 		return
-	case ActionConvert:
+	case plan.ActionConvert:
 		if !stillWanted(l.task, l.view.State, l.view.Backend) {
 			l.task.cancel()
 		}
 		return
-	case ActionNone, ActionStopHard, ActionKill, ActionEndSenders, ActionPromote, ActionFence,
-		ActionUndoConvert, ActionSwitchVersion:
+	case plan.ActionNone, plan.ActionStopHard, plan.ActionKill, plan.ActionEndSenders, plan.ActionPromote, plan.ActionFence,
+		plan.ActionUndoConvert, plan.ActionSwitchVersion:
 		// These steps are short, or must not be left half done.
 		return
 	}
 	switch s.Action {
-	case ActionKill, ActionPromote, ActionStopClean, ActionStopHard, ActionDetach, ActionSwitchVersion, ActionFence:
+	case plan.ActionKill, plan.ActionPromote, plan.ActionStopClean, plan.ActionStopHard, plan.ActionDetach, plan.ActionSwitchVersion, plan.ActionFence:
 		if s.Action != l.task.step.Action {
 			l.task.cancel()
 		}
-	case ActionNone, ActionStartPrimary, ActionStartStandby, ActionRestartPrimary, ActionRestartStandby, ActionEndSenders, ActionCheckpoint, ActionFollow,
-		ActionRewind, ActionRebuild, ActionCleanUp, ActionConvert, ActionUndoConvert, ActionExamine:
+	case plan.ActionNone, plan.ActionStartPrimary, plan.ActionStartStandby, plan.ActionRestartPrimary, plan.ActionRestartStandby, plan.ActionEndSenders, plan.ActionCheckpoint, plan.ActionFollow,
+		plan.ActionRewind, plan.ActionRebuild, plan.ActionCleanUp, plan.ActionConvert, plan.ActionUndoConvert, plan.ActionExamine:
 	}
 }
 
-func (l *loop) beginTask(ctx context.Context, s Step) {
+func (l *loop) beginTask(ctx context.Context, s plan.Step) {
 	ctx, cancel := context.WithCancel(ctx)
 	t := &task{step: s, state: l.view.State, timeline: l.view.Server.Timeline, ctx: ctx, cancel: cancel}
 	t.stoppedAsPrimary = l.view.Server.WasPrimary && l.view.Server.Clean && !l.view.Server.Backup
@@ -448,7 +448,7 @@ func (l *loop) beginTask(ctx context.Context, s Step) {
 func (l *loop) taskEnded(err error) {
 	s := l.task.step
 	cancelled := l.task.ctx.Err() != nil
-	if s.Action == ActionExamine && err == nil {
+	if s.Action == plan.ActionExamine && err == nil {
 		l.view.Examined = l.task.examined
 	}
 	l.task.cancel()
@@ -466,20 +466,20 @@ func (l *loop) taskEnded(err error) {
 	if mayStopServer(s.Action) {
 		l.mayHaveStopped = true
 	}
-	if s.Action == ActionRewind || s.Action == ActionRebuild {
+	if s.Action == plan.ActionRewind || s.Action == plan.ActionRebuild {
 		l.view.Replay = plan.ReplayWatch{} // The server replays from an earlier position.
 	}
 	l.noReceiverSince, l.housekeepingAt, l.walRemovedOn = time.Time{}, time.Time{}, ""
 	// The step may have pointed the standby at another server, so start over with timing how long it has not
 	// streamed.
 	l.view.NotStreamingSince = time.Time{}
-	if s.Action == ActionDetach && err == nil {
+	if s.Action == plan.ActionDetach && err == nil {
 		// The detach step has already seen the WAL receiver exit, so the time without a receiver counts from
 		// now and not from the next inspection.
 		l.noReceiverSince = l.taskEndedAt
 	}
 	l.a.metrics.count(s.Action, err)
-	if s.Action == ActionRestartStandby || s.Action == ActionStopClean {
+	if s.Action == plan.ActionRestartStandby || s.Action == plan.ActionStopClean {
 		l.a.problems.forget()
 	}
 	if s.Restart != 0 {
@@ -490,10 +490,10 @@ func (l *loop) taskEnded(err error) {
 	}
 	if err == nil {
 		delete(l.view.Tried, s.Action)
-		if s.Action == ActionCheckpoint {
+		if s.Action == plan.ActionCheckpoint {
 			// An inspection cannot detect the checkpoint. Record it as a final attempt, so that Next does not
 			// request it again.
-			l.view.Tried[s.Action] = Attempt{For: s.For, Final: true}
+			l.view.Tried[s.Action] = plan.Attempt{For: s.For, Final: true}
 		}
 		return
 	}
@@ -509,10 +509,10 @@ func (l *loop) taskEnded(err error) {
 }
 
 // recordFailure records a failed attempt at step s and sets the time of the next attempt.
-func (l *loop) recordFailure(s Step, err error) {
+func (l *loop) recordFailure(s plan.Step, err error) {
 	t := l.view.Tried[s.Action]
 	if t.For != s.For {
-		t = Attempt{For: s.For}
+		t = plan.Attempt{For: s.For}
 	}
 	previousErr := t.Err
 	t.Err = err.Error()
@@ -522,7 +522,7 @@ func (l *loop) recordFailure(s Step, err error) {
 		t.Count++
 		wait = min(time.Second<<min(t.Count-1, 6), time.Minute)
 	}
-	if _, ok := errors.AsType[*disk.SpaceError](err); ok && s.Action == ActionRewind {
+	if _, ok := errors.AsType[*disk.SpaceError](err); ok && s.Action == plan.ActionRewind {
 		wait = min(wait, diskSpaceRetryInterval)
 	}
 	_, t.Final = errors.AsType[*finalError](err)
@@ -535,17 +535,17 @@ func (l *loop) recordFailure(s Step, err error) {
 
 // confirmsAfterStop reports whether a step asks the leader for another confirmation after it may have stopped
 // the server.
-func confirmsAfterStop(a Action) bool {
-	return a == ActionRestartPrimary || a == ActionRewind || a == ActionRebuild
+func confirmsAfterStop(a plan.Action) bool {
+	return a == plan.ActionRestartPrimary || a == plan.ActionRewind || a == plan.ActionRebuild
 }
 
 // mayStopServer reports whether a step may leave the server stopped or restarted.
-func mayStopServer(a Action) bool {
+func mayStopServer(a plan.Action) bool {
 	switch a {
-	case ActionStartPrimary, ActionStartStandby, ActionRestartPrimary, ActionRestartStandby, ActionStopClean, ActionStopHard, ActionKill,
-		ActionRewind, ActionRebuild, ActionFence, ActionConvert, ActionUndoConvert, ActionSwitchVersion:
+	case plan.ActionStartPrimary, plan.ActionStartStandby, plan.ActionRestartPrimary, plan.ActionRestartStandby, plan.ActionStopClean, plan.ActionStopHard, plan.ActionKill,
+		plan.ActionRewind, plan.ActionRebuild, plan.ActionFence, plan.ActionConvert, plan.ActionUndoConvert, plan.ActionSwitchVersion:
 		return true
-	case ActionNone, ActionEndSenders, ActionCheckpoint, ActionDetach, ActionPromote, ActionFollow, ActionCleanUp, ActionExamine:
+	case plan.ActionNone, plan.ActionEndSenders, plan.ActionCheckpoint, plan.ActionDetach, plan.ActionPromote, plan.ActionFollow, plan.ActionCleanUp, plan.ActionExamine:
 	}
 	return false
 }
@@ -588,7 +588,7 @@ func (l *loop) housekeepingEnded(u housekeepingResult) {
 
 // report publishes the report for the leader, and calls Nudge if the change matters to the leader.
 func (l *loop) report() {
-	r := &localReport{Local: Report(l.view), at: l.last.ended}
+	r := &localReport{Local: plan.Report(l.view), at: l.last.ended}
 	if r.at.IsZero() {
 		r.at = time.Now()
 	}
@@ -611,13 +611,13 @@ func (l *loop) report() {
 	if l.task != nil {
 		r.progress, r.Failing = &l.task.progress, cmp.Or(l.view.Failing(l.task.step), r.Failing)
 		// Admit no consumer before the promotion has dropped the copies that it must not use.
-		if l.task.step.Action == ActionPromote {
+		if l.task.step.Action == plan.ActionPromote {
 			if slots := l.task.state.Operation.Slots; slots != nil && len(slots.Lose) > 0 {
 				r.Promoted = false
 			}
 		}
 	}
-	if l.task != nil || !l.fresh && l.lastAction != ActionNone {
+	if l.task != nil || !l.fresh && l.lastAction != plan.ActionNone {
 		r.Task, r.Trouble, r.progress = l.lastAction.String(), "", cmp.Or(r.progress, l.lastProgress)
 		// To Next, a rewind that is still running looks like an interrupted one.
 		r.WantsRebuild = ""
@@ -644,10 +644,10 @@ func (l *loop) upstreamStable() bool {
 		return l.fresh
 	}
 	switch l.task.step.Action {
-	case ActionRebuild, ActionDetach, ActionCheckpoint, ActionCleanUp, ActionExamine:
+	case plan.ActionRebuild, plan.ActionDetach, plan.ActionCheckpoint, plan.ActionCleanUp, plan.ActionExamine:
 		return true
-	case ActionNone, ActionStartPrimary, ActionStartStandby, ActionRestartPrimary, ActionRestartStandby, ActionStopClean, ActionStopHard, ActionKill,
-		ActionEndSenders, ActionPromote, ActionFollow, ActionRewind, ActionFence, ActionConvert, ActionUndoConvert, ActionSwitchVersion:
+	case plan.ActionNone, plan.ActionStartPrimary, plan.ActionStartStandby, plan.ActionRestartPrimary, plan.ActionRestartStandby, plan.ActionStopClean, plan.ActionStopHard, plan.ActionKill,
+		plan.ActionEndSenders, plan.ActionPromote, plan.ActionFollow, plan.ActionRewind, plan.ActionFence, plan.ActionConvert, plan.ActionUndoConvert, plan.ActionSwitchVersion:
 	}
 	return false
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -53,8 +53,8 @@ func TestReportBeforeRebuild(t *testing.T) {
 		}}
 		now := time.Now()
 		l.applyInspection(inspection{
-			began: now, ended: now, Server: Server{State: cluster.ServerStarting},
-			files: Files{Rebuilt: c.rebuilt, Upgrade: UpgradeFiles{Known: c.filesErr == nil}}, filesErr: c.filesErr, err: errors.Join(unseen, c.filesErr),
+			began: now, ended: now, Server: plan.Server{State: cluster.ServerStarting},
+			files: plan.Files{Rebuilt: c.rebuilt, Upgrade: plan.UpgradeFiles{Known: c.filesErr == nil}}, filesErr: c.filesErr, err: errors.Join(unseen, c.filesErr),
 		})
 		l.report()
 		if r := l.a.Local(); r.Trouble != c.want {
@@ -71,11 +71,11 @@ func TestReportAfterStep(t *testing.T) {
 	l.view.State = a.deps.State()
 	look := func(state cluster.ServerState, err error) {
 		now := time.Now()
-		l.applyInspection(inspection{began: now, ended: now, Server: Server{State: state}, err: err})
+		l.applyInspection(inspection{began: now, ended: now, Server: plan.Server{State: state}, err: err})
 		l.report()
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	l.task, l.lastAction = &task{step: Step{Action: ActionRebuild}, ctx: ctx, cancel: cancel}, ActionRebuild
+	l.task, l.lastAction = &task{step: plan.Step{Action: plan.ActionRebuild}, ctx: ctx, cancel: cancel}, plan.ActionRebuild
 	l.task.progress.set(1, "")
 	look(cluster.ServerStopped, errors.New("the control file is being replaced"))
 	l.taskEnded(nil)
@@ -101,7 +101,7 @@ func TestReportWhileStopping(t *testing.T) {
 	}}
 	look := func() {
 		now := time.Now()
-		l.applyInspection(inspection{began: now, ended: now, Server: Server{State: cluster.ServerPrimary, Timeline: 1}})
+		l.applyInspection(inspection{began: now, ended: now, Server: plan.Server{State: cluster.ServerPrimary, Timeline: 1}})
 		l.report()
 	}
 	look()
@@ -109,7 +109,7 @@ func TestReportWhileStopping(t *testing.T) {
 		t.Error("it runs, and does not count as started again")
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	l.task, l.lastAction, l.fresh = &task{step: Step{Action: ActionStopClean}, ctx: ctx, cancel: cancel}, ActionStopClean, false
+	l.task, l.lastAction, l.fresh = &task{step: plan.Step{Action: plan.ActionStopClean}, ctx: ctx, cancel: cancel}, plan.ActionStopClean, false
 	l.report()
 	if l.a.Local().Restarted {
 		t.Error("it is being stopped, and counts as started again")
@@ -131,16 +131,16 @@ func TestFailedStepsWait(t *testing.T) {
 	l := newLoop(idleAgent(t))
 	full := disk.CheckSpace(t.TempDir(), "it", 1<<60)
 	for _, c := range []struct {
-		action Action
+		action plan.Action
 		err    error
 		want   time.Duration // delay after the tenth failure
 	}{
-		{ActionRewind, full, diskSpaceRetryInterval},
-		{ActionRewind, errors.New("the connection broke"), time.Minute},
-		{ActionRebuild, full, time.Minute},
+		{plan.ActionRewind, full, diskSpaceRetryInterval},
+		{plan.ActionRewind, errors.New("the connection broke"), time.Minute},
+		{plan.ActionRebuild, full, time.Minute},
 	} {
 		for range 10 {
-			l.recordFailure(Step{Action: c.action, For: c.err.Error()}, c.err)
+			l.recordFailure(plan.Step{Action: c.action, For: c.err.Error()}, c.err)
 		}
 		if wait := time.Until(l.view.Tried[c.action].Again); wait > c.want || wait < c.want/2 {
 			t.Errorf("%s: %v: the next attempt is after %v, want %v", c.action, c.err, wait, c.want)
@@ -151,19 +151,19 @@ func TestFailedStepsWait(t *testing.T) {
 // TestWhoStopped checks that a server stays down if an operator stopped it, but not if pgproxy was restarted
 // while stopping it for a switchover.
 func TestWhoStopped(t *testing.T) {
-	running, stopping := Server{State: cluster.ServerPrimary}, Server{State: cluster.ServerPrimary, Stopping: true}
-	stopped := Server{State: cluster.ServerStopped, Clean: true}
+	running, stopping := plan.Server{State: cluster.ServerPrimary}, plan.Server{State: cluster.ServerPrimary, Stopping: true}
+	stopped := plan.Server{State: cluster.ServerStopped, Clean: true}
 	for _, c := range []struct {
 		name string
-		seen []Server
-		want StopCause
+		seen []plan.Server
+		want plan.StopCause
 	}{
-		{"it did not run when the agent began", []Server{stopped}, StoppedBeforeAgent},
-		{"by an operator", []Server{running, stopping, stopped}, StoppedByOperator},
-		{"by an operator, and its control file could not be read at first", []Server{running, {State: cluster.ServerStopped}, stopped}, StoppedByOperator},
-		{"about to stop when the agent began", []Server{stopping, stopping, stopped}, StoppedBeforeAgent},
-		{"it did not run, and a look had no result", []Server{{State: cluster.ServerUnknown}, stopped}, StoppedBeforeAgent},
-		{"it has crashed", []Server{running, {State: cluster.ServerStopped, SystemID: 7}}, StoppedUnknown},
+		{"it did not run when the agent began", []plan.Server{stopped}, plan.StoppedBeforeAgent},
+		{"by an operator", []plan.Server{running, stopping, stopped}, plan.StoppedByOperator},
+		{"by an operator, and its control file could not be read at first", []plan.Server{running, {State: cluster.ServerStopped}, stopped}, plan.StoppedByOperator},
+		{"about to stop when the agent began", []plan.Server{stopping, stopping, stopped}, plan.StoppedBeforeAgent},
+		{"it did not run, and a look had no result", []plan.Server{{State: cluster.ServerUnknown}, stopped}, plan.StoppedBeforeAgent},
+		{"it has crashed", []plan.Server{running, {State: cluster.ServerStopped, SystemID: 7}}, plan.StoppedUnknown},
 	} {
 		l := newLoop(idleAgent(t))
 		for _, s := range c.seen {
@@ -179,11 +179,11 @@ func TestWhoStopped(t *testing.T) {
 // TestFilledByHand checks that a data directory that was created after it was seen missing counts as an
 // operator's work. An older one counts as a disk that was mounted late.
 func TestFilledByHand(t *testing.T) {
-	for made, want := range map[time.Duration]StopCause{time.Minute: StoppedFilled, -time.Hour: StoppedBeforeAgent} {
+	for made, want := range map[time.Duration]plan.StopCause{time.Minute: plan.StoppedFilled, -time.Hour: plan.StoppedBeforeAgent} {
 		l := newLoop(idleAgent(t))
 		now := time.Now()
-		l.applyInspection(inspection{began: now, ended: now, Server: Server{State: cluster.ServerMissing}})
-		half := inspection{began: now.Add(time.Minute), ended: now.Add(time.Minute), dataDirCreated: now.Add(made), Server: Server{State: cluster.ServerStopped}}
+		l.applyInspection(inspection{began: now, ended: now, Server: plan.Server{State: cluster.ServerMissing}})
+		half := inspection{began: now.Add(time.Minute), ended: now.Add(time.Minute), dataDirCreated: now.Add(made), Server: plan.Server{State: cluster.ServerStopped}}
 		l.applyInspection(half)
 		if l.view.Stopped != want {
 			t.Errorf("made %v after it was missing: %d, want %d", made, l.view.Stopped, want)
@@ -194,33 +194,33 @@ func TestFilledByHand(t *testing.T) {
 // TestWhoStoppedAfterStep checks that a shutdown that a step requested is not attributed to an operator, even
 // if the agent observes it late.
 func TestWhoStoppedAfterStep(t *testing.T) {
-	fenced, stopping := Server{State: cluster.ServerStandby}, Server{State: cluster.ServerStarting, Stopping: true}
-	unread := Server{State: cluster.ServerUnknown} // neither files nor processes could be inspected
-	stopped := Server{State: cluster.ServerStopped, Clean: true}
+	fenced, stopping := plan.Server{State: cluster.ServerStandby}, plan.Server{State: cluster.ServerStarting, Stopping: true}
+	unread := plan.Server{State: cluster.ServerUnknown} // neither files nor processes could be inspected
+	stopped := plan.Server{State: cluster.ServerStopped, Clean: true}
 	for _, c := range []struct {
 		name   string
-		action Action
+		action plan.Action
 		err    error
-		seen   []Server // inspection results after the step
+		seen   []plan.Server // inspection results after the step
 	}{
-		{"stopped, and the leader lost before the start", ActionRestartPrimary, &unconfirmedError{errors.New("no leader")}, []Server{stopped}},
-		{"given up while the server shuts down", ActionStopClean, errors.New("it has not stopped within 1m0s"), []Server{stopping, stopping, stopped}},
-		{"a look without a result", ActionStopClean, nil, []Server{stopped, unread, stopped}},
+		{"stopped, and the leader lost before the start", plan.ActionRestartPrimary, &unconfirmedError{errors.New("no leader")}, []plan.Server{stopped}},
+		{"given up while the server shuts down", plan.ActionStopClean, errors.New("it has not stopped within 1m0s"), []plan.Server{stopping, stopping, stopped}},
+		{"a look without a result", plan.ActionStopClean, nil, []plan.Server{stopped, unread, stopped}},
 	} {
 		l := newLoop(idleAgent(t))
-		look := func(s Server) {
+		look := func(s plan.Server) {
 			now := time.Now()
 			l.applyInspection(inspection{began: now, ended: now, Server: s})
 		}
 		look(fenced)
 		ctx, cancel := context.WithCancel(t.Context())
-		l.task = &task{step: Step{Action: c.action}, ctx: ctx, cancel: cancel}
+		l.task = &task{step: plan.Step{Action: c.action}, ctx: ctx, cancel: cancel}
 		l.taskEnded(c.err)
 		for _, s := range c.seen {
 			look(s)
 		}
-		if l.view.Stopped != StoppedUnknown {
-			t.Errorf("%s: %d, want %d", c.name, l.view.Stopped, StoppedUnknown)
+		if l.view.Stopped != plan.StoppedUnknown {
+			t.Errorf("%s: %d, want %d", c.name, l.view.Stopped, plan.StoppedUnknown)
 		}
 	}
 }
@@ -231,20 +231,20 @@ func TestRewoundAndIdle(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func(*loop)
-		want   Action
+		want   plan.Action
 	}{
-		{"nothing has changed", func(*loop) {}, ActionRebuild},
+		{"nothing has changed", func(*loop) {}, plan.ActionRebuild},
 		{"it follows another server since", func(l *loop) {
 			ctx, cancel := context.WithCancel(t.Context())
-			l.task = &task{step: Step{Action: ActionFollow, Source: "h1"}, ctx: ctx, cancel: cancel}
+			l.task = &task{step: plan.Step{Action: plan.ActionFollow, Source: "h1"}, ctx: ctx, cancel: cancel}
 			l.taskEnded(nil)
-		}, ActionNone},
+		}, plan.ActionNone},
 		{"there was no primary", func(l *loop) {
 			now := *l.a.deps.State()
 			l.a.deps.State = func() *cluster.State { return &cluster.State{Former: "h1", Timeline: 2, Backends: now.Backends} }
 			l.advance(t.Context())
 			l.a.deps.State = func() *cluster.State { return &now }
-		}, ActionNone},
+		}, plan.ActionNone},
 	} {
 		l := newLoop(idleAgent(t))
 		l.a.deps.State = func() *cluster.State {
@@ -254,7 +254,7 @@ func TestRewoundAndIdle(t *testing.T) {
 		look := func() {
 			// The inspection has no end time, so the loop starts no step.
 			l.applyInspection(inspection{
-				began: time.Now(), files: Files{Marker: true}, Server: Server{State: cluster.ServerStandby, Timeline: 2, Follows: "h1"},
+				began: time.Now(), files: plan.Files{Marker: true}, Server: plan.Server{State: cluster.ServerStandby, Timeline: 2, Follows: "h1"},
 			})
 			l.advance(t.Context())
 		}
@@ -262,7 +262,7 @@ func TestRewoundAndIdle(t *testing.T) {
 		l.view.NotStreamingSince = time.Now().Add(-2 * plan.StreamAfterRewindTimeout)
 		c.change(l)
 		look()
-		if s := Next(l.view); s.Action != c.want {
+		if s := plan.Next(l.view); s.Action != c.want {
 			t.Errorf("%s: %s, want %s", c.name, s, c.want)
 		}
 	}
@@ -275,15 +275,15 @@ func TestLogGoneBefore(t *testing.T) {
 		name  string
 		since func(*loop)
 		end   cluster.LSN
-		want  Action
+		want  plan.Action
 	}{
-		{"nothing has changed", func(*loop) {}, 100, ActionRebuild},
-		{"it got on", func(*loop) {}, 200, ActionNone},
+		{"nothing has changed", func(*loop) {}, 100, plan.ActionRebuild},
+		{"it got on", func(*loop) {}, 200, plan.ActionNone},
 		{"a step has ended", func(l *loop) {
 			ctx, cancel := context.WithCancel(t.Context())
-			l.task = &task{step: Step{Action: ActionRebuild}, ctx: ctx, cancel: cancel}
+			l.task = &task{step: plan.Step{Action: plan.ActionRebuild}, ctx: ctx, cancel: cancel}
 			l.taskEnded(nil)
-		}, 100, ActionNone},
+		}, 100, plan.ActionNone},
 	} {
 		l := newLoop(idleAgent(t))
 		l.a.deps.State = func() *cluster.State {
@@ -291,7 +291,7 @@ func TestLogGoneBefore(t *testing.T) {
 		}
 		l.view.Managed = true
 		look := func(end cluster.LSN) {
-			l.applyInspection(inspection{began: time.Now(), Server: Server{State: cluster.ServerStandby, Timeline: 2, End: end, Follows: "h1"}})
+			l.applyInspection(inspection{began: time.Now(), Server: plan.Server{State: cluster.ServerStandby, Timeline: 2, End: end, Follows: "h1"}})
 			l.advance(t.Context())
 		}
 		look(100)
@@ -301,7 +301,7 @@ func TestLogGoneBefore(t *testing.T) {
 		u.walRemoved = true
 		l.housekeepingEnded(u)
 		l.advance(t.Context())
-		if s := Next(l.view); s.Action != c.want {
+		if s := plan.Next(l.view); s.Action != c.want {
 			t.Errorf("%s: %s, want %s", c.name, s, c.want)
 		}
 	}
@@ -315,35 +315,35 @@ func TestAttachedAgain(t *testing.T) {
 	l.a.deps.State = func() *cluster.State {
 		return &cluster.State{Backends: []cluster.Backend{{Name: "h2", Status: status}}}
 	}
-	for _, s := range []Server{{State: cluster.ServerStandby}, {State: cluster.ServerStopped, Clean: true}} {
+	for _, s := range []plan.Server{{State: cluster.ServerStandby}, {State: cluster.ServerStopped, Clean: true}} {
 		l.applyInspection(inspection{began: time.Now(), Server: s})
 		l.advance(t.Context())
 	}
-	if l.view.Stopped != StoppedByOperator {
-		t.Errorf("detached: %d, want %d", l.view.Stopped, StoppedByOperator)
+	if l.view.Stopped != plan.StoppedByOperator {
+		t.Errorf("detached: %d, want %d", l.view.Stopped, plan.StoppedByOperator)
 	}
 	status = cluster.StatusUp
 	l.advance(t.Context())
-	if l.view.Stopped != StoppedUnknown {
-		t.Errorf("attached: %d, want %d", l.view.Stopped, StoppedUnknown)
+	if l.view.Stopped != plan.StoppedUnknown {
+		t.Errorf("attached: %d, want %d", l.view.Stopped, plan.StoppedUnknown)
 	}
 }
 
 // TestAttachedBeforeStopIsSeen attaches a backend before an inspection has shown that its server was stopped, as a script does.
 func TestAttachedBeforeStopIsSeen(t *testing.T) {
 	l := newLoop(idleAgent(t))
-	inspect := func(s Server) { l.applyInspection(inspection{began: time.Now(), Server: s}) }
-	running, stopped := Server{State: cluster.ServerStandby}, Server{State: cluster.ServerStopped, Clean: true}
+	inspect := func(s plan.Server) { l.applyInspection(inspection{began: time.Now(), Server: s}) }
+	running, stopped := plan.Server{State: cluster.ServerStandby}, plan.Server{State: cluster.ServerStopped, Clean: true}
 	inspect(running)
 	for _, status := range []cluster.Status{cluster.StatusDetached, cluster.StatusWaiting} {
 		l.applyState(&cluster.State{Backends: []cluster.Backend{{Name: "h2", Status: status}}})
 	}
-	if inspect(stopped); l.view.Stopped != StoppedUnknown {
-		t.Errorf("stopped before the attach: %d, want %d", l.view.Stopped, StoppedUnknown)
+	if inspect(stopped); l.view.Stopped != plan.StoppedUnknown {
+		t.Errorf("stopped before the attach: %d, want %d", l.view.Stopped, plan.StoppedUnknown)
 	}
 	inspect(running)
-	if inspect(stopped); l.view.Stopped != StoppedByOperator {
-		t.Errorf("stopped after the attach: %d, want %d", l.view.Stopped, StoppedByOperator)
+	if inspect(stopped); l.view.Stopped != plan.StoppedByOperator {
+		t.Errorf("stopped after the attach: %d, want %d", l.view.Stopped, plan.StoppedByOperator)
 	}
 }
 
@@ -356,15 +356,15 @@ func TestPromotionUnconfirmed(t *testing.T) {
 		Operation: &cluster.Operation{ID: 5, Kind: cluster.Failover, Phase: cluster.PhasePromote, Old: "h1", Candidate: "h2"},
 	}
 	l.view.Managed = true
-	l.view.Server = Server{State: cluster.ServerStandby, Timeline: 1}
+	l.view.Server = plan.Server{State: cluster.ServerStandby, Timeline: 1}
 	try := func(err error) string {
 		l.view.Now = time.Now().Add(time.Hour)
-		s := Next(l.view)
-		if s.Action != ActionPromote {
+		s := plan.Next(l.view)
+		if s.Action != plan.ActionPromote {
 			t.Fatalf("next is %v", s)
 		}
 		l.recordFailure(s, err)
-		return Report(l.view).Failed
+		return plan.Report(l.view).Failed
 	}
 	for range 10 {
 		if failed := try(&unconfirmedError{errors.New("no leader")}); failed != "" {
@@ -383,19 +383,19 @@ func TestPromotionUnconfirmed(t *testing.T) {
 
 // TestSecondCrash checks which server exits count as a second crash within a minute.
 func TestSecondCrash(t *testing.T) {
-	running, crashed := Server{State: cluster.ServerPrimary}, Server{State: cluster.ServerStopped, SystemID: 7}
-	clean := Server{State: cluster.ServerStopped, Clean: true}
+	running, crashed := plan.Server{State: cluster.ServerPrimary}, plan.Server{State: cluster.ServerStopped, SystemID: 7}
+	clean := plan.Server{State: cluster.ServerStopped, Clean: true}
 	for _, c := range []struct {
-		seen  []Server
+		seen  []plan.Server
 		every time.Duration
 		want  bool
 	}{
-		{[]Server{running, crashed, crashed}, time.Second, false},
-		{[]Server{running, crashed, running, crashed}, time.Second, true},
-		{[]Server{running, crashed, running, crashed, running}, time.Second, false},
-		{[]Server{running, crashed, running, crashed}, cluster.CrashWindow / 2, false},
-		{[]Server{running, clean, running, crashed}, time.Second, false},
-		{[]Server{crashed, running, crashed}, time.Second, false},
+		{[]plan.Server{running, crashed, crashed}, time.Second, false},
+		{[]plan.Server{running, crashed, running, crashed}, time.Second, true},
+		{[]plan.Server{running, crashed, running, crashed, running}, time.Second, false},
+		{[]plan.Server{running, crashed, running, crashed}, cluster.CrashWindow / 2, false},
+		{[]plan.Server{running, clean, running, crashed}, time.Second, false},
+		{[]plan.Server{crashed, running, crashed}, time.Second, false},
 	} {
 		l, now := newLoop(idleAgent(t)), time.Now()
 		for _, s := range c.seen {

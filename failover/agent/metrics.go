@@ -4,6 +4,8 @@ import (
 	"fmt"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 )
 
 // metrics holds the agent's Prometheus metrics.
@@ -22,7 +24,7 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	return m, nil
 }
 
-func (m *metrics) count(a Action, err error) {
+func (m *metrics) count(a plan.Action, err error) {
 	outcome := "done"
 	if err != nil {
 		outcome = "failed"

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -40,7 +41,7 @@ func oldPrimaryAway(t *testing.T, restoreCommand string) {
 	w.exec("h2", "CHECKPOINT")
 	h1.run()
 	h1.waitStreaming("h2")
-	if n := h1.stepsOf(t, ActionRebuild); n != 1 {
+	if n := h1.stepsOf(t, plan.ActionRebuild); n != 1 {
 		t.Errorf("%d copies were made, not one", n)
 	}
 }
@@ -82,7 +83,7 @@ func TestCheckpointTookLong(t *testing.T) {
 	w.exec("h2", "CHECKPOINT")
 	h1.run()
 	h1.waitStreaming("h2")
-	if n := h1.stepsOf(t, ActionRebuild); n != 0 {
+	if n := h1.stepsOf(t, plan.ActionRebuild); n != 0 {
 		t.Errorf("%d copies were made", n)
 	}
 }
@@ -219,7 +220,7 @@ func TestSourceLostAfterRewind(t *testing.T) {
 	await.True(t, "the server starts", func() bool { return postmasterOf(t, h3.cfg.DataDirectory) != 0 })
 	h3.run()
 	h3.waitStreaming("h2")
-	if n := h3.stepsOf(t, ActionRebuild); n != 0 {
+	if n := h3.stepsOf(t, plan.ActionRebuild); n != 0 {
 		t.Errorf("%d copies were made", n)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // ParseShared has PostgreSQL's program read the changed settings of doc from a file of their own. Unlike TryShared, it

@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/check"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/libpq"
-	"github.com/pgproxy/pgproxy/internal/readiness"
+	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
+	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
 )
 
 // Lack is a missing prerequisite of the agent.

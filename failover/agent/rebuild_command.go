@@ -14,10 +14,10 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/run"
+	"github.com/pgproxy/pgproxy/internal/host/run"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 const (

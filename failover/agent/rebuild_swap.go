@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // These suffixes name the siblings of a directory that a rebuild replaces. A directory with newSuffix holds a

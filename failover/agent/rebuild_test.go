@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -313,7 +314,7 @@ func (h *host) recoverWithPendingBackup() {
 	ordered := h.w.do(cluster.Command{Kind: cluster.KindRecover, Backend: h.name})
 	h.w.refuse.Store(false)
 	h.w.awaitRebuilt(h.name, ordered.Backend(h.name).Recovery.ID)
-	if n := h.stepsOf(h.w.t, ActionRebuild); n != 1 {
+	if n := h.stepsOf(h.w.t, plan.ActionRebuild); n != 1 {
 		h.w.t.Errorf("%d copies were made, not one", n)
 	}
 }
@@ -401,7 +402,7 @@ func TestCopyWaitsForALeader(t *testing.T) {
 				return nil
 			},
 		}}
-		if err := a.awaitConfirmation(t.Context(), &task{step: Step{Action: ActionRebuild}, state: state}); err != nil {
+		if err := a.awaitConfirmation(t.Context(), &task{step: plan.Step{Action: plan.ActionRebuild}, state: state}); err != nil {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})

@@ -11,7 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
 const (

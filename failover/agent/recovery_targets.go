@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // A point-in-time restore can leave a recovery target in a server's configuration files. A primary ignores

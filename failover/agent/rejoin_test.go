@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -169,7 +170,7 @@ func killedBeforeSync(t *testing.T, program string) {
 	h1.cfg.BinDirectory = programs
 	h1.run()
 	h1.waitStreaming("h2")
-	if n := h1.stepsOf(t, ActionRebuild); n != 1 {
+	if n := h1.stepsOf(t, plan.ActionRebuild); n != 1 {
 		t.Errorf("%d copies were made, not one", n)
 	}
 }
@@ -202,7 +203,7 @@ func TestStoppedAfterRewind(t *testing.T) {
 	h1.cfg.BinDirectory = programs
 	h1.run()
 	h1.waitStreaming("h2")
-	if n := h1.stepsOf(t, ActionRebuild); n != 0 {
+	if n := h1.stepsOf(t, plan.ActionRebuild); n != 0 {
 		t.Errorf("%d copies were made", n)
 	}
 }
@@ -224,7 +225,7 @@ func TestFileOfRoot(t *testing.T) {
 		t.Errorf("missing: %q", lacks)
 	}
 	h1.w.recover("h1", false)
-	if n := h1.stepsOf(t, ActionRebuild); n != 1 {
+	if n := h1.stepsOf(t, plan.ActionRebuild); n != 1 {
 		t.Errorf("%d copies were made, not one", n)
 	}
 }
@@ -272,7 +273,7 @@ func rewindFromArchive(t *testing.T, prepare func(*host)) {
 	w.failover("h2")
 	h1.run()
 	h1.waitStreaming("h2")
-	if n := h1.stepsOf(t, ActionRebuild); n != 0 {
+	if n := h1.stepsOf(t, plan.ActionRebuild); n != 0 {
 		t.Errorf("%d copies were made", n)
 	}
 	if got := w.value("h1", "SELECT count(*) FROM pg_class WHERE relname = 'lost'"); got != "0" {
@@ -315,7 +316,7 @@ func TestPrimaryHadMore(t *testing.T) {
 			t.Errorf("%s has %s connections", h.name, got)
 		}
 	}
-	if n := h1.stepsOf(t, ActionRebuild); n != 0 {
+	if n := h1.stepsOf(t, plan.ActionRebuild); n != 0 {
 		t.Errorf("%d copies were made", n)
 	}
 	h1.stop()
@@ -360,7 +361,7 @@ func TestNoCopyForItsConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	h1.waitStreaming("h2")
-	if n := h1.stepsOf(t, ActionRebuild); n != 0 {
+	if n := h1.stepsOf(t, plan.ActionRebuild); n != 0 {
 		t.Errorf("%d copies were made", n)
 	}
 }

@@ -8,8 +8,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
 // When pgproxy adopts a standby, the standby switches to a replication slot of pgproxy. Its previous slot

@@ -11,7 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
 )
 
 // writeProgram writes an executable shell script.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 // TestFirstMissing checks firstMissing with a history in which timeline 1 ends inside segment 3, and timeline

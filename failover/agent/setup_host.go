@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 )
 
 // SavedConfiguration returns the directory below pgproxy's data_dir in which the agent keeps the configuration

@@ -1,6 +1,6 @@
 package agent
 
-import "github.com/pgproxy/pgproxy/internal/invite"
+import "github.com/pgproxy/pgproxy/internal/joining/invite"
 
 // Configuration returns the configuration files of the local server, for a host that joins the cluster.
 func (a *Agent) Configuration() (*invite.Postgres, error) { return a.server.Layout().Share() }

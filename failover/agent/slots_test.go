@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -44,7 +44,7 @@ func TestSlotsOfAServerThatWasDown(t *testing.T) {
 	a.slots.a = a
 	a.slots.trackUnused([]plan.Slot{{Name: "pgproxy_h2"}}, true)
 	a.slots.unused["pgproxy_h2"] = slotUse{since: time.Now().Add(-time.Hour)}
-	if _, err := a.housekeeping(t.Context(), inspection{Server: Server{State: cluster.ServerStopped}}, time.Time{}, false); err != nil {
+	if _, err := a.housekeeping(t.Context(), inspection{Server: plan.Server{State: cluster.ServerStopped}}, time.Time{}, false); err != nil {
 		t.Fatal(err)
 	}
 	again := []plan.Slot{{Name: "pgproxy_h2"}}

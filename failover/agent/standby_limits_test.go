@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -52,7 +53,7 @@ func TestPrimaryGetsMore(t *testing.T) {
 	if got := w.value("h2", "SELECT concat_ws(' ', current_setting('max_connections'), current_setting('max_locks_per_transaction'))"); got != "150 70" {
 		t.Errorf("it has %s", got)
 	}
-	if n := h2.stepsOf(t, ActionRestartStandby); n != restarts(t) {
+	if n := h2.stepsOf(t, plan.ActionRestartStandby); n != restarts(t) {
 		t.Errorf("%d restarts", n)
 	}
 	h3.waitTrue("SELECT pg_is_wal_replay_paused() AND pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()")
@@ -79,7 +80,7 @@ func TestPrimaryGetsMore(t *testing.T) {
 	}
 	h3.waitTrue(hasLater)
 	h3.waitStreaming("h1")
-	if n := h3.stepsOf(t, ActionRestartStandby); n != restarts(t) {
+	if n := h3.stepsOf(t, plan.ActionRestartStandby); n != restarts(t) {
 		t.Errorf("%d restarts", n)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/libpq"
+	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
 )
 
 // standbyName returns the application_name with which this server streams. If pgproxy manages synchronous

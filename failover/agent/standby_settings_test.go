@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -28,7 +29,7 @@ func TestChecksumsDiffer(t *testing.T) {
 	h1.killServer(t)
 	w.failover("h2")
 	h1.waitStreaming("h2")
-	if n := h1.stepsOf(t, ActionRebuild); n != 1 {
+	if n := h1.stepsOf(t, plan.ActionRebuild); n != 1 {
 		t.Errorf("%d copies were made", n)
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 )
 
 // start starts the server, with the previous shared settings if the current ones prevent that.
@@ -14,7 +15,7 @@ func (a *Agent) start(ctx context.Context) error {
 	if err := a.server.ClearLeftovers(ctx); err != nil {
 		return err
 	}
-	began := &task{step: Step{Action: ActionStartPrimary}, state: a.deps.State()}
+	began := &task{step: plan.Step{Action: plan.ActionStartPrimary}, state: a.deps.State()}
 	return a.shared.GuardStart(ctx, func(retry bool) error {
 		// The leader's confirmation for the start of a primary has expired during the first attempt (S3).
 		if retry && !disk.Exists(filepath.Join(a.server.DataDir(), "standby.signal")) {

@@ -10,9 +10,9 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // unconfirmedRetry is the delay before a step that the leader has not confirmed is tried again.
@@ -40,38 +40,38 @@ var errStateChanged = errors.New("the cluster state has changed")
 
 // task is a step that is running.
 type task struct {
-	step             Step
+	step             plan.Step
 	state            *cluster.State // cluster state from which the step was derived
 	timeline         uint32         // timeline of the server before the step
 	stoppedAsPrimary bool           // true if the server was shut down cleanly as a primary
 	ctx              context.Context
 	cancel           context.CancelFunc
 	progress         taskProgress
-	examined         Examined // result of ActionExamine
+	examined         plan.Examined // result of ActionExamine
 }
 
 // runStep executes the step of t.
 func (a *Agent) runStep(ctx context.Context, t *task) error {
-	if (t.step.Action == ActionStartPrimary || t.step.Action == ActionRestartPrimary) && t.step.Operation == 0 {
+	if (t.step.Action == plan.ActionStartPrimary || t.step.Action == plan.ActionRestartPrimary) && t.step.Operation == 0 {
 		if err := a.comparer.allowStart(ctx); err != nil {
 			return err
 		}
 	}
-	if t.step.Action == ActionStartPrimary {
+	if t.step.Action == plan.ActionStartPrimary {
 		a.server.AwaitUnitStopped(ctx) // before the confirmation, which would expire meanwhile
 	}
 	// Get the leader's confirmation before an irreversible step. A rebuild and a promotion ask for it later,
 	// after their slow but reversible preparations.
-	if t.step.Action.Irreversible() && t.step.Action != ActionRebuild && t.step.Action != ActionPromote {
+	if t.step.Action.Irreversible() && t.step.Action != plan.ActionRebuild && t.step.Action != plan.ActionPromote {
 		if err := a.confirm(ctx, t); err != nil {
 			return err
 		}
 	}
 	source := t.state.Backend(t.step.Source)
 	switch t.step.Action {
-	case ActionStartPrimary:
+	case plan.ActionStartPrimary:
 		return a.startPrimary(ctx)
-	case ActionStartStandby:
+	case plan.ActionStartStandby:
 		// Commits on the new primary may be waiting for this former primary. It needs nothing from the
 		// archive, so do not let restore_command delay it.
 		if t.stoppedAsPrimary && a.server.Layout().Version >= reloadsRestoreCommand {
@@ -80,7 +80,7 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 			}
 		}
 		return a.startStandby(ctx, source)
-	case ActionRestartPrimary:
+	case plan.ActionRestartPrimary:
 		if err := a.server.StopInOrder(ctx); err != nil {
 			return err
 		}
@@ -90,27 +90,27 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 			return err
 		}
 		return a.startPrimary(ctx)
-	case ActionRestartStandby:
+	case plan.ActionRestartStandby:
 		if t.step.Restart != 0 {
 			if err := a.drainStandby(ctx, t); err != nil {
 				return err
 			}
 		}
 		return a.restartStandby(ctx, source)
-	case ActionStopClean:
+	case plan.ActionStopClean:
 		if err := a.server.StopClean(ctx, plan.SlotName(t.state.Operation.Target)); err != nil {
 			return &finalError{err}
 		}
 		return nil
-	case ActionStopHard:
+	case plan.ActionStopHard:
 		return errors.Join(a.archive.StopReplaced(ctx), a.markStandby())
-	case ActionKill:
+	case plan.ActionKill:
 		return errors.Join(a.server.Kill(ctx), a.markStandby())
-	case ActionEndSenders:
+	case plan.ActionEndSenders:
 		return a.server.EndSenders(0)
-	case ActionConvert, ActionUndoConvert, ActionSwitchVersion:
+	case plan.ActionConvert, plan.ActionUndoConvert, plan.ActionSwitchVersion:
 		return a.upgrade.runStep(ctx, t)
-	case ActionCheckpoint:
+	case plan.ActionCheckpoint:
 		if t.state.Upgrading() != nil {
 			if err := a.upgrade.runStep(ctx, t); err != nil {
 				return &finalError{err}
@@ -121,23 +121,23 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 			return final("%s", c.Failed)
 		}
 		return ctx.Err()
-	case ActionDetach:
+	case plan.ActionDetach:
 		return a.detach(ctx)
-	case ActionPromote:
+	case plan.ActionPromote:
 		return a.promote(ctx, t)
-	case ActionFollow:
+	case plan.ActionFollow:
 		return a.follow(ctx, source)
-	case ActionRewind:
+	case plan.ActionRewind:
 		return a.rewind(ctx, t, source)
-	case ActionRebuild:
+	case plan.ActionRebuild:
 		return a.rebuild(ctx, t, source)
-	case ActionExamine:
+	case plan.ActionExamine:
 		return a.examine(ctx, t)
-	case ActionFence:
+	case plan.ActionFence:
 		return a.fence(ctx)
-	case ActionCleanUp:
+	case plan.ActionCleanUp:
 		return a.clearMarkers()
-	case ActionNone:
+	case plan.ActionNone:
 	}
 	return fmt.Errorf("BUG: unknown action %d", t.step.Action)
 }
@@ -165,7 +165,7 @@ func (a *Agent) confirm(ctx context.Context, t *task) error {
 // stillWanted reports whether the current cluster state still calls for the task.
 func stillWanted(t *task, now *cluster.State, self string) bool {
 	was := t.state
-	if t.step.Action == ActionRebuild {
+	if t.step.Action == plan.ActionRebuild {
 		// A base backup takes a long time, so it survives most changes of the cluster state:
 		//   - It is abandoned if this server is removed, becomes the primary or is chosen for promotion, or
 		//     if the rebuild request is withdrawn.

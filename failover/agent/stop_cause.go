@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 )
 
 // bootID returns a string that changes with each start of the machine or container. An operator's manual
@@ -24,18 +25,18 @@ func bootID() string {
 
 // stopCause returns the saved reason why the server is stopped. It returns StoppedBeforeAgent if no reason
 // has been saved since the last boot.
-func (f files) stopCause() StopCause {
+func (f files) stopCause() plan.StopCause {
 	content, _ := os.ReadFile(f.path("stopped"))
 	cause, boot, _ := strings.Cut(strings.TrimSpace(string(content)), " ")
 	n, err := strconv.Atoi(cause)
 	if err != nil || boot != bootID() {
-		return StoppedBeforeAgent
+		return plan.StoppedBeforeAgent
 	}
-	return StopCause(n)
+	return plan.StopCause(n)
 }
 
-func (f files) setStopCause(cause StopCause) error {
-	if cause != StoppedByOperator && cause != StoppedFilled {
+func (f files) setStopCause(cause plan.StopCause) error {
+	if cause != plan.StoppedByOperator && cause != plan.StoppedFilled {
 		return disk.Remove(f.path("stopped"))
 	}
 	return disk.Write(f.path("stopped"), fmt.Appendf(nil, "%d %s\n", cause, bootID()))
@@ -46,7 +47,7 @@ func (f files) setStopCause(cause StopCause) error {
 func (a *Agent) saveStopCause() {
 	a.stopCauseMu.Lock()
 	defer a.stopCauseMu.Unlock()
-	if err := a.files.setStopCause(StopCause(a.stopCause.Load())); err != nil {
+	if err := a.files.setStopCause(plan.StopCause(a.stopCause.Load())); err != nil {
 		a.log.Warn("could not save why the server is stopped; pgproxy may start the server after its own restart", "err", err)
 	}
 }

@@ -16,8 +16,9 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -43,7 +44,7 @@ func TestSwitchover(t *testing.T) {
 	w.adopt("h2")
 	h1.waitStreaming("h2")
 	h1.wait("on the new timeline", func(l *cluster.Local) bool { return l.Timeline == 2 })
-	if n := h1.stepsOf(t, ActionRewind); n != 0 {
+	if n := h1.stepsOf(t, plan.ActionRewind); n != 0 {
 		t.Errorf("%d rewinds", n)
 	}
 
@@ -170,7 +171,7 @@ func TestShutdownThatHangs(t *testing.T) {
 }
 
 // stepsOf returns how often the agent has taken a step with action a.
-func (h *host) stepsOf(t *testing.T, a Action) int {
+func (h *host) stepsOf(t *testing.T, a plan.Action) int {
 	t.Helper()
 	total := 0
 	for _, outcome := range []string{"done", "failed"} {
@@ -390,7 +391,7 @@ func TestLogGone(t *testing.T) {
 	h1.run()
 	h2.run()
 	h2.waitStreaming("h1")
-	if n := h2.stepsOf(t, ActionRebuild); n != 1 {
+	if n := h2.stepsOf(t, plan.ActionRebuild); n != 1 {
 		t.Errorf("%d copies were made, not one", n)
 	}
 }

@@ -8,10 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/volumes"
 )
 
 func TestCheckUpdate(t *testing.T) {
@@ -62,9 +63,9 @@ func TestUpdateAfterAStop(t *testing.T) {
 		// A package manager on this machine changes the result while it runs.
 		await.Until(t, "Updated is right for the program "+stampAtStop, func(context.Context) error {
 			l := &loop{a: a, binaryStamp: stampAtStop}
-			l.view.Stopped, l.view.DownSince = StoppedByOperator, time.Now()
+			l.view.Stopped, l.view.DownSince = plan.StoppedByOperator, time.Now()
 			for _, stamp := range []string{installed, "a later update"} {
-				l.trackChanges(inspection{Server: Server{State: cluster.ServerStopped, Clean: true}, binaryStamp: stamp})
+				l.trackChanges(inspection{Server: plan.Server{State: cluster.ServerStopped, Clean: true}, binaryStamp: stamp})
 			}
 			return await.Equal(l.view.Updated, want)
 		})

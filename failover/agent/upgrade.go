@@ -13,9 +13,9 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 // upgradeKeeper carries out this host's part of a major upgrade. plan.Next chooses the steps, and package pgupgrade
@@ -59,10 +59,10 @@ func (k *upgradeKeeper) load() error {
 }
 
 // files reads the records of the upgrade.
-func (k *upgradeKeeper) files() (f UpgradeFiles, err error) {
+func (k *upgradeKeeper) files() (f plan.UpgradeFiles, err error) {
 	p, err := pgupgrade.ReadPlan(k.a.deps.DataDir)
 	if p == nil {
-		return UpgradeFiles{Known: err == nil}, err
+		return plan.UpgradeFiles{Known: err == nil}, err
 	}
 	if p.Switched && k.a.Paths() != p.Old {
 		if f.Known, f.Switched = true, p.To; k.keepsOldData(p) {
@@ -70,7 +70,7 @@ func (k *upgradeKeeper) files() (f UpgradeFiles, err error) {
 		}
 		return f, nil
 	}
-	recorded, err := disk.ReadJSON[UpgradeFiles](k.path("progress.json"))
+	recorded, err := disk.ReadJSON[plan.UpgradeFiles](k.path("progress.json"))
 	if recorded != nil {
 		f = *recorded
 	}
@@ -78,7 +78,7 @@ func (k *upgradeKeeper) files() (f UpgradeFiles, err error) {
 	return f, err
 }
 
-func (k *upgradeKeeper) record(f UpgradeFiles) error {
+func (k *upgradeKeeper) record(f plan.UpgradeFiles) error {
 	return disk.WriteJSON(k.path("progress.json"), f)
 }
 
@@ -110,7 +110,7 @@ func (k *upgradeKeeper) runStep(ctx context.Context, t *task) error {
 		return err
 	}
 	switch t.step.Action {
-	case ActionCheckpoint:
+	case plan.ActionCheckpoint:
 		if f.Prepared != t.state.Upgrade.Version {
 			return fmt.Errorf("the host is not prepared for PostgreSQL %d", t.state.Upgrade.Version)
 		}
@@ -118,9 +118,9 @@ func (k *upgradeKeeper) runStep(ctx context.Context, t *task) error {
 			return err
 		}
 		return h.Create(ctx, k.circumstances(true)) // The operator has seen the slots, and each loss is reported.
-	case ActionConvert:
+	case plan.ActionConvert:
 		return k.convert(ctx, t, h)
-	case ActionUndoConvert:
+	case plan.ActionUndoConvert:
 		return k.undo(ctx, t, h, f)
 	default:
 		if t.step.Back {
@@ -136,7 +136,7 @@ func (k *upgradeKeeper) runStep(ctx context.Context, t *task) error {
 // convert runs pg_upgrade and tests the result, within the operator's limit, which excludes the shutdown. After any
 // failure, ActionUndoConvert is the next step.
 func (k *upgradeKeeper) convert(ctx context.Context, t *task, h *pgupgrade.Host) error {
-	f := UpgradeFiles{Operation: t.step.Operation}
+	f := plan.UpgradeFiles{Operation: t.step.Operation}
 	if err := k.record(f); err != nil {
 		return &finalError{err}
 	}
@@ -173,9 +173,9 @@ func (k *upgradeKeeper) convert(ctx context.Context, t *task, h *pgupgrade.Host)
 }
 
 // undo ends a conversion that was not committed.
-func (k *upgradeKeeper) undo(ctx context.Context, t *task, h *pgupgrade.Host, f UpgradeFiles) (err error) {
+func (k *upgradeKeeper) undo(ctx context.Context, t *task, h *pgupgrade.Host, f plan.UpgradeFiles) (err error) {
 	if f.Operation != t.step.Operation {
-		f = UpgradeFiles{Operation: t.step.Operation}
+		f = plan.UpgradeFiles{Operation: t.step.Operation}
 	}
 	// The record on disk decides, because the step may be based on an earlier inspection.
 	f.Result = cluster.Conversion{Failed: f.Result.Failed, SetAside: t.step.SetAside || f.Linked}
@@ -197,7 +197,7 @@ func (k *upgradeKeeper) undo(ctx context.Context, t *task, h *pgupgrade.Host, f 
 
 // switchVersion makes the agent use the new version. A standby has no data directory afterward, and is rebuilt. The
 // step can be repeated until its last write, the plan.
-func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f UpgradeFiles) error {
+func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f plan.UpgradeFiles) error {
 	a := k.a
 	if !f.Converted() {
 		if err := a.server.StopInOrder(ctx); err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 // This file moves a server from the old version's WAL archive to the new one's. The old data directory ends up with

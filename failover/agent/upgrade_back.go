@@ -9,8 +9,9 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 // This file returns a host to the old version, after an operator has given up a committed upgrade (S14).
@@ -69,7 +70,7 @@ func (k *upgradeKeeper) switchBack(ctx context.Context, t *task, h *pgupgrade.Ho
 			return err
 		}
 	}
-	f := UpgradeFiles{Operation: id, Undone: true, Result: cluster.Conversion{SetAside: t.step.SetAside || !k.keepsOldData(h.Plan)}}
+	f := plan.UpgradeFiles{Operation: id, Undone: true, Result: cluster.Conversion{SetAside: t.step.SetAside || !k.keepsOldData(h.Plan)}}
 	if err := errors.Join(a.files.unmark(h.New.Data), h.Abandon(ctx, id, !f.Result.SetAside)); err != nil {
 		return err
 	}

@@ -14,10 +14,10 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
 // This file lets a standby keep its table files in a major upgrade. It is one more way to fill the new directories of a

@@ -10,7 +10,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 // TestLinkedMove checks that linked directories replace the old version only if that has not run since its check.

@@ -13,7 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 // convertShared returns the shared configuration that the new version needs on this host, or nil if it needs no change.

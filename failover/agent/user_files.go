@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
 )
 
 // A data directory may contain user files that do not belong to PostgreSQL, such as a WAL archive, dumps or

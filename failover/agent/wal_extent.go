@@ -11,7 +11,7 @@ import (
 	"sort"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 // These are the size of a record's header, and the xl_info of the record that ends a segment early

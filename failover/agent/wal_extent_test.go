@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 

@@ -8,9 +8,9 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // workWatch follows the server's long work for cluster.Local.Work. The main loop says what the work is, and run measures
@@ -149,14 +149,14 @@ func (l *loop) expectWork() {
 	if l.replayTime >= cluster.LongReplay {
 		e.slowSince = cmp.Or(l.a.work.expected.Load().slowSince, time.Now())
 	}
-	runs := func(a Action) bool { return l.task != nil && l.task.step.Action == a }
+	runs := func(a plan.Action) bool { return l.task != nil && l.task.step.Action == a }
 	switch {
-	case runs(ActionRewind):
+	case runs(plan.ActionRewind):
 		e.kind, e.task = cluster.WorkRewind, &l.task.progress
-	case runs(ActionRebuild) && l.task.progress.task() == "":
+	case runs(plan.ActionRebuild) && l.task.progress.task() == "":
 		e.kind, e.task = cluster.WorkCopy, &l.task.progress
 	case s.State == cluster.ServerStopped:
-	case s.Stopping, runs(ActionStopClean):
+	case s.Stopping, runs(plan.ActionStopClean):
 		e.kind = cluster.WorkShutdown
 	case s.State == cluster.ServerStarting && !s.NoHotStandby:
 		e.kind = cluster.WorkStart

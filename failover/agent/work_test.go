@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/slowdisk"
@@ -78,7 +79,7 @@ func TestSlowShutdown(t *testing.T) {
 			if l := h1.wait("the shutdown has ended", func(l *cluster.Local) bool { return l.Stopped || l.Failed != "" }); l.Stopped == stalls {
 				t.Errorf("Stopped = %t with the error %q, want %t", l.Stopped, l.Failed, !stalls)
 			}
-			if n := h1.stepsOf(t, ActionKill); n != 0 || strings.Contains(h1.logTail(), "immediate shutdown") {
+			if n := h1.stepsOf(t, plan.ActionKill); n != 0 || strings.Contains(h1.logTail(), "immediate shutdown") {
 				t.Errorf("the server was killed %d times or shut down in immediate mode, want neither:\n%s", n, h1.logTail())
 			}
 		})

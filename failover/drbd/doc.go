@@ -8,7 +8,7 @@
 //	pgproxy fence-peer    is called by DRBD before a host continues without its peer (Client.MayGoAlone)
 //	pgproxy unfence-peer  is called by DRBD when both disks are up to date again (Client.Unfence)
 //
-// The ownership record in the cluster state (internal/diskowner) is authoritative, not the state that DRBD
+// The ownership record in the cluster state (internal/cluster/diskowner) is authoritative, not the state that DRBD
 // reports for a disk. With the policy `fencing resource-and-stonith`, a host that has lost its peer freezes
 // all writes. pgproxy resumes them once a majority has recorded that the peer's disk is out of date. The
 // fence-peer handler therefore never has to wait.

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/diskowner"
+	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // ErrEpoch is returned by Apply if Command.Expect is not the epoch of the State. The proposer based the

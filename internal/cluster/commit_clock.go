@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // CommitClock is the memory with which one leader keeps State.Marks.Commits up to date.

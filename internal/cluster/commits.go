@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // Commits records when the primary has committed which part of its WAL, so that any member can tell how long a span of

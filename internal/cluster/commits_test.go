@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // recorder plays the leader of the primary h1 and the standby h2.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
-	"github.com/pgproxy/pgproxy/internal/diskowner"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
 )
 
 // DiskChange reports which of the two DRBD disks receive writes. It is sent by the disk owner, which is the

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
-	"github.com/pgproxy/pgproxy/internal/diskowner"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
 )
 
 // oneServer returns a State in which h1 and h2 share a DRBD disk and the server runs on h1.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // OldVersion holds what the commit of an upgrade has replaced. Its system identifier is State.Replaced. It is immutable.

@@ -4,7 +4,7 @@ import (
 	"regexp"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // MaxEvents is the maximum length of State.Events.

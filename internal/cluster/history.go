@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // MaxChanges is the maximum length of State.Changes.

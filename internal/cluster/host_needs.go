@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
 // HostNeed is a collation or a file that a database needs from its host. Extensions have their own type.

@@ -3,7 +3,7 @@ package cluster
 import (
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // OperationKind distinguishes a failover, a switchover and a major upgrade.

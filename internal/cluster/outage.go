@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // Outage is a period in which clients cannot write, for any reason. The leader derives it from the results of

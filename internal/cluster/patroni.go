@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // PatroniReport is what a member has heard from Patroni, with failover.mode: patroni.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // Problem is a lasting condition that an operator should know about. A backend or member has at most one

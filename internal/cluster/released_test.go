@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // frozenLevels lists the released format levels whose fields and values are in testdata/released/LEVEL.txt. Never edit

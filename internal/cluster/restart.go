@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // Restart is the progress of pgproxy restart. It stays in the State after an interruption, so that the next

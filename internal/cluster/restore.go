@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // Restore records that pgproxy restore controls the data directory of one backend (S15). The cluster has no primary

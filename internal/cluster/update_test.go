@@ -3,7 +3,7 @@ package cluster
 import (
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // updatedCluster has the primary h1 and two streaming standbys. All three are ready for their restart.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // Upgrade is the record of the last major upgrade of PostgreSQL. It is immutable.

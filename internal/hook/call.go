@@ -11,8 +11,8 @@ import (
 	"net/http/httptrace"
 	"syscall"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
-	"github.com/pgproxy/pgproxy/internal/run"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/run"
 )
 
 // call makes one attempt to pass an encoded Event to the hook.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/secretfile"
+	"github.com/pgproxy/pgproxy/internal/host/secretfile"
 )
 
 // Config is an entry of on_event. Exactly one of Command, URL and URLFile is set.

@@ -11,8 +11,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
 )

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
-	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 const (

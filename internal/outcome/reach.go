@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
 )
 
 // reachEvery is the interval between attempts to connect to the other members' virtual IPs, and the timeout

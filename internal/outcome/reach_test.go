@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
 )
 
 func TestReachCountsFailureOnlyAfterSuccessWithSameHolder(t *testing.T) {

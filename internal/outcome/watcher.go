@@ -10,9 +10,9 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/suspend"
+	"github.com/pgproxy/pgproxy/internal/host/suspend"
 )
 
 // checkTimeout limits each request of Check, which sends them in four steps.

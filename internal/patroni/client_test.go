@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/hostnames"
+	"github.com/pgproxy/pgproxy/internal/network/hostnames"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )

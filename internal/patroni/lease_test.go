@@ -11,7 +11,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/pgproxy/pgproxy/internal/suspend"
+	"github.com/pgproxy/pgproxy/internal/host/suspend"
 )
 
 var (

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 )
 
 // stored is the part of the knowledge that survives a restart. It grants no lease by itself.

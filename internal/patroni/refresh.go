@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/suspend"
+	"github.com/pgproxy/pgproxy/internal/host/suspend"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/suspend"
+	"github.com/pgproxy/pgproxy/internal/host/suspend"
 )
 
 func seconds(ttl, loopWait, retryTimeout time.Duration) timers {

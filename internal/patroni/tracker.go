@@ -15,12 +15,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
-	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/suspend"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
-	"github.com/pgproxy/pgproxy/internal/suspend"
 )
 
 const (

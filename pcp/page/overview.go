@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"github.com/pgproxy/pgproxy/pcp"
-	"github.com/pgproxy/pgproxy/pcp/console"
+	"github.com/pgproxy/pgproxy/pcp/cli"
 )
 
 // clusters returns the pages of all clusters, or nil if the configuration has no clusters section.
@@ -35,7 +35,7 @@ type overviewRow struct {
 	Cluster  string // empty for the line about the members
 	Tone     string // CSS class: ok, warn or bad
 	Summary  string
-	Problems []console.Problem
+	Problems []cli.Problem
 }
 
 // home serves the page of the only cluster, or the overview if the configuration has a clusters section.

@@ -21,7 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/pcp"
-	"github.com/pgproxy/pgproxy/pcp/console"
+	"github.com/pgproxy/pgproxy/pcp/cli"
 )
 
 const (
@@ -77,24 +77,24 @@ type snapshot struct {
 	at     time.Time
 	number uint64 // incremented whenever json changes
 	json   []byte
-	status console.Status
+	status cli.Status
 }
 
 // pageState is the JSON document that the browser renders.
 type pageState struct {
 	Member string `json:"member"`
 	// Status is the output of `pgproxy status -o json`.
-	Status console.Status `json:"status"`
+	Status cli.Status `json:"status"`
 	// Problems are the problem lines of `pgproxy status`, in the same order and wording. Notes are the lines
 	// that need no action.
-	Problems []console.Problem `json:"problems"`
-	Notes    []console.Problem `json:"notes"`
-	Advice   string            `json:"advice"`  // the line "What to do" of `pgproxy status`, or empty
-	Events   []pcp.Event       `json:"events"`  // newest first
-	Changes  []pcp.Change      `json:"changes"` // history of primaries and outages, newest first
-	Slots    []pcp.Slot        `json:"slots,omitempty"`
-	Load     Load              `json:"load"`
-	Token    bool              `json:"token"` // true if an operator token is configured, which unlocks more detail
+	Problems []cli.Problem `json:"problems"`
+	Notes    []cli.Problem `json:"notes"`
+	Advice   string        `json:"advice"`  // the line "What to do" of `pgproxy status`, or empty
+	Events   []pcp.Event   `json:"events"`  // newest first
+	Changes  []pcp.Change  `json:"changes"` // history of primaries and outages, newest first
+	Slots    []pcp.Slot    `json:"slots,omitempty"`
+	Load     Load          `json:"load"`
+	Token    bool          `json:"token"` // true if an operator token is configured, which unlocks more detail
 }
 
 // New returns a status page. It does not open a listener; see Handle.
@@ -161,7 +161,7 @@ func (p *Page) watch(ctx context.Context) {
 // read returns the status, events and history. from determines whether the result has full or only public texts.
 func (p *Page) read(ctx context.Context, from *pcp.Deps) pageState {
 	diagnosed := from.Status(ctx)
-	status, events, changes := console.NewStatus(diagnosed), from.Events(), diagnosed.History
+	status, events, changes := cli.NewStatus(diagnosed), from.Events(), diagnosed.History
 	events = events[max(0, len(events)-shownEvents):]
 	slices.Reverse(events)
 	slices.Reverse(changes)

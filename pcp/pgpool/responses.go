@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 

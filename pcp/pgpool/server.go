@@ -13,8 +13,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/halfopen"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 

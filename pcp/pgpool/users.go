@@ -8,9 +8,9 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
-	"github.com/pgproxy/pgproxy/internal/secretfile"
-	"github.com/pgproxy/pgproxy/internal/textfile"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/secretfile"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // maxUsersFile is the size limit of a pcp.conf, in bytes. It is read at each login.

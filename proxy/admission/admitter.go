@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
-	"github.com/pgproxy/pgproxy/internal/halfopen"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/halfopen"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 )
 
 // TLSMode selects whether a listener offers or requires TLS.

@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"syscall"
 
-	"github.com/pgproxy/pgproxy/internal/unixsocket"
+	"github.com/pgproxy/pgproxy/internal/network/unixsocket"
 )
 
 // defaultPort is the port number in the name of the Unix socket if no TCP address is configured.

@@ -3,7 +3,7 @@ package admission
 import (
 	"golang.org/x/sys/unix"
 
-	"github.com/pgproxy/pgproxy/internal/osuser"
+	"github.com/pgproxy/pgproxy/internal/host/osuser"
 )
 
 // peerUser returns the name of the operating system user at the other end of a Unix socket (unix(7),

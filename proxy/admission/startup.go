@@ -8,9 +8,9 @@ import (
 	"net/netip"
 	"sync"
 
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
-	"github.com/pgproxy/pgproxy/internal/halfopen"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 )

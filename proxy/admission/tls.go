@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

@@ -12,8 +12,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
-	"github.com/pgproxy/pgproxy/internal/textfile"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // These limits apply to a pg_hba.conf or pg_ident.conf together with the files that it includes. maxConfRules

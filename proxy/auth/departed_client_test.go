@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
 )
 
 func TestNoPasswordCheckAfterClientHasLeftTheQueue(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
 )
 
 // These are the maximum sizes of message bodies. They derive from PostgreSQL's PG_MAX_SASL_MESSAGE_LENGTH and

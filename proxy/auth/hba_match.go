@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
 )
 
 // Directory provides the external lookups that some HBA rules need, such as role membership and DNS. A lookup

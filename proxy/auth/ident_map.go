@@ -8,7 +8,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 )
 
 // IdentMap holds the user name maps of a pg_ident.conf, which specify the roles that an OS user or a

@@ -11,8 +11,8 @@ import (
 
 	"github.com/go-ldap/ldap/v3"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
 )
 
 // These limits keep a slow or faulty LDAP server from tying up resources.

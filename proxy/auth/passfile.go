@@ -7,11 +7,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
-	"github.com/pgproxy/pgproxy/internal/libpq"
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
-	"github.com/pgproxy/pgproxy/internal/secretfile"
-	"github.com/pgproxy/pgproxy/internal/textfile"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/secretfile"
+	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // Passfile holds the entries of a password file in libpq's format (manual, "The Password File"). Each line is

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"runtime"
 
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
 )
 
 // maxCheckIterations limits the SCRAM iteration count for checking a plaintext password, so that one check

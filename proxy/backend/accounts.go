@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

@@ -8,11 +8,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
-	"github.com/pgproxy/pgproxy/internal/hostnames"
-	"github.com/pgproxy/pgproxy/internal/loginlog"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/network/hostnames"
+	"github.com/pgproxy/pgproxy/internal/postgres/loginlog"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )

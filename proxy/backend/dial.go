@@ -9,10 +9,10 @@ import (
 	"net"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

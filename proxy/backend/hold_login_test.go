@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diskowner"
+	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

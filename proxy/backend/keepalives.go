@@ -10,9 +10,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/singleflight"
 
-	"github.com/pgproxy/pgproxy/internal/keepalive"
-	"github.com/pgproxy/pgproxy/internal/pgprobe"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/keepalive"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

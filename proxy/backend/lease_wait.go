@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // leaseWait is how long logins wait after the monitor has first found the member without a lease. A member learns of

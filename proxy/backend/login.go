@@ -12,11 +12,11 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
-	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/keepalive"
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/keepalive"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"github.com/pgproxy/pgproxy/internal/loginlog"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/loginlog"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

@@ -3,8 +3,8 @@ package backend
 import (
 	"strconv"
 
-	"github.com/pgproxy/pgproxy/internal/keepalive"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/keepalive"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

@@ -17,8 +17,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
-	"github.com/pgproxy/pgproxy/internal/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

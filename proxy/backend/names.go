@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/hostnames"
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/network/hostnames"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
 )
 
 // nameOf returns the resolver for the host in to, or nil if the host is an IP address or a socket directory.

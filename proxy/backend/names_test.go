@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/hostnames"
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/network/hostnames"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
 )
 
 // TestHostNames runs scripts in which each step is "answer>address". The name server's answer is a list of final

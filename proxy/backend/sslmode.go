@@ -8,9 +8,9 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
-	"github.com/pgproxy/pgproxy/internal/pgaddr"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgaddr"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 )
 
 // route opens connections to one server and decides whether they use TLS, following libpq's sslmode

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
 )
 
 // maxTickets limits the number of servers for which TLS session tickets are cached.

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
 )
 
 // verifyServer verifies the server's certificate chain and, unless host is empty, that the certificate is

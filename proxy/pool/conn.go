@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // BackendConn is an authenticated connection to a server. The pool owns it while it is not checked out. A
@@ -53,7 +53,7 @@ type BackendConn struct {
 	// The caller that has checked the connection out maintains the following fields.
 
 	// State describes the session state that earlier sessions have left in the connection.
-	State *session.ConnState
+	State *core.ConnState
 	// changedParams holds the parameters whose last ParameterStatus value differs from their value at login.
 	changedParams map[string]string
 

@@ -15,7 +15,7 @@
 //
 // A [Request] describes the connection that a client needs. The pool opens connections by calling
 // Deps.Connect. It does not deal with clients, sessions or event loops, does not choose servers, and does not
-// parse statements. From package session it uses only the types that describe the state left in a connection
+// parse statements. From package core it uses only the types that describe the state left in a connection
 // and match it to a session. It resets a released connection unless the caller declares it clean.
 //
 // # Terms

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // pipePools is a Pool whose connections are in-memory pipes, for use in synctest bubbles.
@@ -117,7 +117,7 @@ func (pp *pipePools) enqueueOn(i int, r *Request) *want {
 			w.GiveUp(ctx.Err())
 			<-served
 		}
-		if lc, ok := w.Take(func(*session.ConnState) bool { return true }); ok {
+		if lc, ok := w.Take(func(*core.ConnState) bool { return true }); ok {
 			return lc, nil
 		}
 		return w.Wait(ctx)
@@ -351,7 +351,7 @@ func TestPoolTry(t *testing.T) {
 func TestPoolKeepsWhatIsCarried(t *testing.T) {
 	pt := newPoolTest(t, Default(), 0)
 	lc := pt.get("u")
-	lc.State = &session.ConnState{}
+	lc.State = &core.ConnState{}
 	pt.Release(lc, true)
 	lc = pt.get("u")
 	if lc.State == nil {
@@ -477,7 +477,7 @@ func TestPoolLearnsDefaults(t *testing.T) {
 		b, r := pp.backend(0), testRequest("u")
 		zone := func() string {
 			lc := pp.wantOn(0, r).lc
-			defer func() { lc.State = new(session.ConnState); pp.Release(lc, true) }()
+			defer func() { lc.State = new(core.ConnState); pp.Release(lc, true) }()
 			known, _ := pp.KnownParams(b, r)
 			if lc.Defaults != known {
 				t.Error("a session is told something else than a new one")
@@ -489,7 +489,7 @@ func TestPoolLearnsDefaults(t *testing.T) {
 		}
 		lc := pp.wantOn(0, r).lc
 		lc.NoteParameter("TimeZone", "CET")
-		lc.State = new(session.ConnState)
+		lc.State = new(core.ConnState)
 		pp.Release(lc, true)
 		if got := zone(); got != "CET" {
 			t.Errorf("%s is told after the server's configuration was changed", got)

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 )
 
 const (

@@ -3,16 +3,16 @@ package pool
 import (
 	"time"
 
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // Request describes the server connection that a client needs. It is immutable, so the pool can keep the last
 // one for each database and user.
 type Request struct {
 	*Requester
-	wants    session.Wants // the session's requirements on the state left in the connection
-	hasWants bool          // if false, wants is unset and any leftover state is acceptable
-	urgent   bool          // see urgent.go
+	wants    core.Wants // the session's requirements on the state left in the connection
+	hasWants bool       // if false, wants is unset and any leftover state is acceptable
+	urgent   bool       // see urgent.go
 }
 
 // Requester identifies the client for which connections are requested. It is immutable.
@@ -41,7 +41,7 @@ func NewRequest(by Requester) *Request { return &Request{Requester: &by} }
 
 // LookingFor returns a request for the same client that accepts only connections whose leftover session state
 // satisfies w. It does not modify r.
-func (r *Request) LookingFor(w session.Wants) *Request {
+func (r *Request) LookingFor(w core.Wants) *Request {
 	if r.hasWants && r.wants == w {
 		return r
 	}
@@ -62,13 +62,13 @@ func (r *Request) OnWorker(worker any, shard int) *Request {
 // looked up for the client. A new login would not get the client's values either, so they must be applied
 // with SET.
 func (r *Request) accepts(c *BackendConn) bool {
-	return (c.Key == r.Key || c.Basis == r.Basis && c.Created.After(r.Since)) && r.fit(c) != session.FitNone
+	return (c.Key == r.Key || c.Basis == r.Basis && c.Created.After(r.Since)) && r.fit(c) != core.FitNone
 }
 
 // fit rates how well the state left in the idle connection c suits the session.
-func (r *Request) fit(c *BackendConn) session.Fit {
+func (r *Request) fit(c *BackendConn) core.Fit {
 	if !r.hasWants {
-		return session.FitBest
+		return core.FitBest
 	}
 	return r.wants.Fit(c.State)
 }

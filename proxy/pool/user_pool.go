@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // User identifies a user pool, which is the group of connections to one backend to which pool.size applies.
@@ -137,7 +137,7 @@ func (up *userPool) best(r *Request) int {
 				points++
 			}
 		}
-		if points == 3+2*int(session.FitBest) {
+		if points == 3+2*int(core.FitBest) {
 			return i
 		}
 		if points > most {

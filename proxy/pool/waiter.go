@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // Waiter is a request that is waiting for a primary (await_primary.go) or for a connection to a backend
@@ -365,7 +365,7 @@ func (p *Pool) fail(w *Waiter, why error) []*BackendConn {
 // Take returns the idle connection that w was given, if it can be used at once and the function suits accepts
 // the session state left in it. Take does not block if it is called after the onGrant callback. If it returns
 // false, the caller must call Wait and cannot reuse w afterwards.
-func (w *Waiter) Take(suits func(left *session.ConnState) bool) (lc *LeasedConn, ok bool) {
+func (w *Waiter) Take(suits func(left *core.ConnState) bool) (lc *LeasedConn, ok bool) {
 	w.recordWaitTime()
 	g := <-w.grant
 	if g.conn != nil && suits(g.conn.State) {

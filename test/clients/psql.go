@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
 // A psqlConnection is a psql process that reads statements from a pipe. It reports the outcome of each

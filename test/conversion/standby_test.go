@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 

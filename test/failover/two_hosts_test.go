@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )

@@ -3,7 +3,7 @@ package simulation
 import (
 	"time"
 
-	real "github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -21,12 +21,12 @@ const (
 type agent struct {
 	m      *member
 	v      *server
-	files  real.Files // the agent's files on disk, which survive a crash
+	files  plan.Files // the agent's files on disk, which survive a crash
 	halted bool       // the server was shut down by an operator
 
 	// The remaining fields model the memory of the agent's process.
-	seen          real.Server
-	tried         map[real.Action]real.Attempt
+	seen          plan.Server
+	tried         map[plan.Action]plan.Attempt
 	task          *task
 	cold          bool
 	down          time.Time
@@ -34,16 +34,16 @@ type agent struct {
 	inspectionDue bool
 	update        *cluster.Update
 	restart       cluster.RestartResult
-	examined      real.Examined
+	examined      plan.Examined
 
 	frozen    time.Time      // since when every inspection has found the server frozen
-	tested    real.TestWrite // the last test write for the synchronous configuration
+	tested    plan.TestWrite // the last test write for the synchronous configuration
 	inForce   uint64         // reported as cluster.Local.Guaranteed
 	followers []string
 	renamed   bool
 	ordered   string // the last value requested for synchronous_standby_names
 
-	watch real.LogicalWatch
+	watch plan.LogicalWatch
 	slots *cluster.LogicalReport
 
 	asked    time.Time // when the agent sent the query that is still unanswered
@@ -52,7 +52,7 @@ type agent struct {
 
 // task is a step that the agent is carrying out.
 type task struct {
-	step   real.Step
+	step   plan.Step
 	ended  bool
 	asking bool // true while the step waits for the leader's confirmation
 }
@@ -66,17 +66,17 @@ func newAgent(m *member, v *server) *agent {
 }
 
 func (a *agent) start() {
-	a.restart, a.examined = cluster.RestartResult{}, real.Examined{}
-	a.tried, a.task, a.cold = map[real.Action]real.Attempt{}, nil, true
+	a.restart, a.examined = cluster.RestartResult{}, plan.Examined{}
+	a.tried, a.task, a.cold = map[plan.Action]plan.Attempt{}, nil, true
 	a.down, a.idle, a.inspectionDue = time.Time{}, time.Time{}, false
 	a.frozen, a.asked, a.answered = time.Time{}, time.Time{}, time.Time{}
 	a.inspect()
 	a.m.every(inspectEvery, a.inspect)
 	if a.m.sim.shape.rule != nil {
-		a.tested = real.TestWrite{}
+		a.tested = plan.TestWrite{}
 		a.m.every(guaranteeEvery, a.guarantee)
 	}
-	if a.watch, a.slots = (real.LogicalWatch{}), nil; a.m.sim.consumer != nil {
+	if a.watch, a.slots = (plan.LogicalWatch{}), nil; a.m.sim.consumer != nil {
 		a.m.every(guaranteeEvery, a.keepSlots)
 	}
 }
@@ -125,18 +125,18 @@ func (a *agent) inspect() {
 	}
 }
 
-func (a *agent) view() real.View {
-	stopped := real.StoppedUnknown
+func (a *agent) view() plan.View {
+	stopped := plan.StoppedUnknown
 	if a.cold {
-		stopped = real.StoppedBeforeAgent
+		stopped = plan.StoppedBeforeAgent
 	} else if a.halted {
-		stopped = real.StoppedByOperator
+		stopped = plan.StoppedByOperator
 	}
 	files := a.files
 	files.Upgrade.Known = true
 	files.Marker = files.Marker && a.m.sim.mutant != markerOverlooked
-	return real.View{
-		Disk: real.DiskView{Shared: a.m.keeper != nil, Usable: a.m.keeper != nil && a.m.keeper.usable()},
+	return plan.View{
+		Disk: plan.DiskView{Shared: a.m.keeper != nil, Usable: a.m.keeper != nil && a.m.keeper.usable()},
 		Now:  a.m.clock(), Backend: a.v.name, State: a.m.sim.mutant.seen(a.m.state, a.v.name, a.seen.Timeline), Server: a.seen, Files: files, Tried: a.tried,
 		Restart: a.restart, Stopped: stopped, DownSince: a.down, NotStreamingSince: a.idle, QuorumUntil: later(a.m.holder.End(), a.m.since),
 		Managed: a.m.sim.mutant != neverFenced, FenceAfter: a.m.sim.timers.FenceAfter(), RestartWait: restartWait, LostWAL: a.compare().Ahead != "",
@@ -151,12 +151,12 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-func (a *agent) see() real.Server {
+func (a *agent) see() plan.Server {
 	v := a.v
-	s := real.Server{SystemID: v.system, Timeline: v.timeline, End: v.end(), History: v.history, StandbySignal: v.signal, Rewindable: true}
+	s := plan.Server{SystemID: v.system, Timeline: v.timeline, End: v.end(), History: v.history, StandbySignal: v.signal, Rewindable: true}
 	switch {
 	case v.unmounted(), v.upgrade.missing:
-		return real.Server{State: cluster.ServerMissing}
+		return plan.Server{State: cluster.ServerMissing}
 	case v.frozen:
 		s.State = cluster.ServerHung
 	case v.starting:
@@ -183,7 +183,7 @@ func (a *agent) see() real.Server {
 }
 
 func (a *agent) report() *cluster.Local {
-	l := real.Report(a.view())
+	l := plan.Report(a.view())
 	l.Postmaster, l.Processes = a.processes()
 	l.Comparison, l.Logical, l.Update = a.compare(), a.slots, a.update
 	if a.m.keeper != nil {
@@ -237,12 +237,12 @@ func (a *agent) next() {
 	if a.task != nil || !a.v.powered {
 		return
 	}
-	step := real.Next(a.view())
-	if step.Action == real.ActionNone || step.Action == real.ActionStartPrimary && a.compare().Pending {
+	step := plan.Next(a.view())
+	if step.Action == plan.ActionNone || step.Action == plan.ActionStartPrimary && a.compare().Pending {
 		return
 	}
 	// The real agent sees no cluster state until its member has caught up. The model tries the other steps on an old one too.
-	if step.Action == real.ActionSwitchVersion && a.m.holder.End().IsZero() {
+	if step.Action == plan.ActionSwitchVersion && a.m.holder.End().IsZero() {
 		return
 	}
 	t := &task{step: step, asking: true}
@@ -268,7 +268,7 @@ func (a *agent) next() {
 		if !t.asking || a.task != t {
 			return
 		}
-		again := real.Next(a.view())
+		again := plan.Next(a.view())
 		if again.Action != step.Action || again.For != step.For || a.m.clock().Sub(asked) >= a.m.sim.timers.Confirmation() {
 			a.drop(t)
 			return
@@ -316,11 +316,11 @@ func (a *agent) end(t *task, err string, final bool) {
 	if t.step.Restart != 0 {
 		a.restart = cluster.RestartResult{Request: t.step.Restart, Failed: err}
 	}
-	if err == "" && t.step.Action != real.ActionCheckpoint {
+	if err == "" && t.step.Action != plan.ActionCheckpoint {
 		delete(a.tried, t.step.Action)
 	} else {
 		now := a.m.clock()
-		a.tried[t.step.Action] = real.Attempt{For: t.step.For, Err: err, Count: 1, Final: final, Again: now.Add(retryAfter)}
+		a.tried[t.step.Action] = plan.Attempt{For: t.step.For, Err: err, Count: 1, Final: final, Again: now.Add(retryAfter)}
 	}
 	a.inspect()
 }
@@ -339,44 +339,44 @@ func (a *agent) begin(t *task) {
 		})
 	}
 	switch t.step.Action {
-	case real.ActionStartPrimary:
+	case plan.ActionStartPrimary:
 		v.signal = false
 		if v.launchTakes == 0 {
 			start()
 		} else {
 			a.m.in(v.launchTakes, start)
 		}
-	case real.ActionExamine:
+	case plan.ActionExamine:
 		a.examine(t.step)
 		done()
-	case real.ActionStartStandby:
+	case plan.ActionStartStandby:
 		v.signal = true
 		if t.step.Source != "" {
 			v.source = t.step.Source
 		}
 		start()
-	case real.ActionRestartPrimary:
+	case plan.ActionRestartPrimary:
 		v.shutDown(a.m.guard(func() {
 			v.signal = false
 			start()
 		}))
-	case real.ActionRestartStandby:
+	case plan.ActionRestartStandby:
 		v.shutDown(start)
-	case real.ActionStopClean:
+	case plan.ActionStopClean:
 		v.shutDown(done)
-	case real.ActionStopHard:
+	case plan.ActionStopHard:
 		a.stopHard(done)
-	case real.ActionKill:
+	case plan.ActionKill:
 		v.crash()
 		v.signal = true
 		done()
-	case real.ActionCheckpoint:
+	case plan.ActionCheckpoint:
 		a.m.in(10*time.Millisecond, func() { a.end(t, "", true) })
-	case real.ActionDetach:
+	case plan.ActionDetach:
 		a.reload("", done)
-	case real.ActionFollow:
+	case plan.ActionFollow:
 		a.reload(t.step.Source, done)
-	case real.ActionPromote:
+	case plan.ActionPromote:
 		v.newest = max(v.newest, a.m.state.Timeline) // the agent writes the timeline's history file
 		if o := a.m.state.Operation; o != nil && o.Chosen != nil {
 			v.setNames(a.mutateNames(o.Chosen.Setting(a.m.state.Guarantee)))
@@ -385,32 +385,32 @@ func (a *agent) begin(t *task) {
 			v.awaitStandbys(o.Slots.Standbys)
 		}
 		v.promote(a.m.name, done)
-	case real.ActionRewind:
+	case plan.ActionRewind:
 		a.stopHard(a.m.guard(func() { a.rewind(t) }))
-	case real.ActionRebuild:
+	case plan.ActionRebuild:
 		a.rebuild(t)
-	case real.ActionConvert:
+	case plan.ActionConvert:
 		a.convert(t)
-	case real.ActionUndoConvert:
+	case plan.ActionUndoConvert:
 		a.undoConvert(t)
 		done()
-	case real.ActionSwitchVersion:
+	case plan.ActionSwitchVersion:
 		if t.step.Back {
 			a.switchBack(t.step)
 		} else {
 			a.switchVersion()
 		}
 		done()
-	case real.ActionFence:
+	case plan.ActionFence:
 		a.files.Fenced = true
 		a.stopHard(a.m.guard(func() {
 			v.source = ""
 			start()
 		}))
-	case real.ActionCleanUp:
+	case plan.ActionCleanUp:
 		a.files.Marker, a.files.InPlace, a.files.Fenced, a.files.Left = false, false, false, false
 		done()
-	case real.ActionNone, real.ActionEndSenders: // a simulated shutdown never needs its WAL senders terminated
+	case plan.ActionNone, plan.ActionEndSenders: // a simulated shutdown never needs its WAL senders terminated
 	}
 }
 
@@ -464,7 +464,7 @@ func (a *agent) rebuild(t *task) {
 					if b := a.m.state.Backend(v.name); b != nil && b.Recovery != nil {
 						recovery = b.Recovery.ID
 					}
-					a.files = real.Files{Left: true, Rebuilt: recovery, Upgrade: a.files.Upgrade}
+					a.files = plan.Files{Left: true, Rebuilt: recovery, Upgrade: a.files.Upgrade}
 					v.start(func(ok bool) {
 						if ok {
 							a.m.guard(func() { a.end(t, "", false) })()

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // blockedSeeds is the bit of a seed that adds a blockage of one host or of all. The model has only what the members report of

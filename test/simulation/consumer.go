@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	real "github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -60,7 +60,7 @@ func (s *sim) consume() {
 // decodable returns the number of WAL records that synchronized_standby_slots lets the consumer receive.
 func (v *server) decodable() int {
 	for _, to := range v.senders {
-		v.logical.confirmed[real.SlotName(to.to.name)] = to.flushed
+		v.logical.confirmed[plan.SlotName(to.to.name)] = to.flushed
 	}
 	n := len(v.log)
 	for _, slot := range v.logical.listed {
@@ -73,7 +73,7 @@ func (v *server) decodable() int {
 func (v *server) awaitStandbys(standbys []string) {
 	v.logical.listed = nil
 	for _, name := range standbys {
-		v.logical.listed = append(v.logical.listed, real.SlotName(name))
+		v.logical.listed = append(v.logical.listed, plan.SlotName(name))
 	}
 }
 
@@ -82,12 +82,12 @@ func (a *agent) keepSlots() {
 	v, state := a.v, a.m.state
 	slots := []cluster.SlotState{{Name: slotName, Failover: true, Synced: true}}
 	if !v.writable() || v.stopping || state.Primary != v.name || state.Timeline != v.timeline {
-		a.watch, a.slots = real.LogicalWatch{}, &cluster.LogicalReport{Slots: slots}
+		a.watch, a.slots = plan.LogicalWatch{}, &cluster.LogicalReport{Slots: slots}
 		return
 	}
-	view := real.LogicalView{Now: a.m.clock(), State: state, Listed: v.logical.listed, Usable: v.logical.listed, Flushed: v.end()}
+	view := plan.LogicalView{Now: a.m.clock(), State: state, Listed: v.logical.listed, Usable: v.logical.listed, Flushed: v.end()}
 	for _, to := range v.senders {
-		view.Senders = append(view.Senders, real.Sender{Slot: real.SlotName(to.to.name), Streams: true, Flush: lsn(to.flushed)})
+		view.Senders = append(view.Senders, plan.Sender{Slot: plan.SlotName(to.to.name), Streams: true, Flush: lsn(to.flushed)})
 	}
 	step := a.watch.Next(view)
 	step.Report.Slots, a.slots = slots, &step.Report

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diskowner"
+	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
 

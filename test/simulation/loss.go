@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	real "github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -113,8 +113,8 @@ func (s *sim) coldStart() {
 }
 
 // examine models ActionExamine. Every record of the simulation counts as a commit.
-func (a *agent) examine(step real.Step) {
-	a.examined = real.Examined{Of: step.Surplus}
+func (a *agent) examine(step plan.Step) {
+	a.examined = plan.Examined{Of: step.Surplus}
 	if rest := a.v.log[min(records(max(step.Surplus.From, lsn(0))), len(a.v.log)):]; len(rest) > 0 {
 		a.examined.Commits, a.examined.Span = true, spanOf(rest)
 	}

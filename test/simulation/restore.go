@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	real "github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
@@ -70,7 +70,7 @@ func (a *agent) compare() cluster.Comparison {
 	if s.disks != nil || a.m.state.LastPrimary() != a.v.name || leader == nil || a.m.state.Epoch < leader.state.Epoch {
 		return cluster.Comparison{Pending: s.shape.restores}
 	}
-	c := real.Compare(a.m.state, a.v.extent(), leader.lease.reports, nil)
+	c := plan.Compare(a.m.state, a.v.extent(), leader.lease.reports, nil)
 	if c.Ahead != "" && !a.v.restored {
 		s.fail("S6: %s is taken for a restored server, because of %s", a.v.name, c.Ahead)
 	}

@@ -3,7 +3,7 @@ package simulation
 import (
 	"time"
 
-	real "github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -59,7 +59,7 @@ func (a *agent) copyControlFile(t *task, from *server, d time.Duration) {
 // assertRewindContinues checks that the copied control file does not turn a running rewind into a rebuild (S6).
 func (s *sim) assertRewindContinues(c *cluster.Command) {
 	v := s.server(c.Backend)
-	if t := s.members[v.host].agent.task; v.copied != nil && t != nil && t.step.Action == real.ActionRewind {
+	if t := s.members[v.host].agent.task; v.copied != nil && t != nil && t.step.Action == plan.ActionRewind {
 		s.fail("S6: %s is marked for a rebuild in the middle of its rewind: %s", v.name, c)
 	}
 }

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	real "github.com/pgproxy/pgproxy/failover/agent"
-	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // fenceTakes is how long a demotion may take after failover.fence_after, including the rest of a default lease.
@@ -108,24 +108,24 @@ func (s *sim) assertPromoted(v *server) {
 // assertStep checks a step that an agent is about to take. An irreversible step of an operation must belong
 // to an operation that was in progress within the last confirmBound (S3). A server on a newer timeline must
 // be left alone (S6).
-func (s *sim) assertStep(a *agent, step real.Step) {
-	if step.Action == real.ActionPromote {
+func (s *sim) assertStep(a *agent, step plan.Step) {
+	if step.Action == plan.ActionPromote {
 		o := a.m.state.Operation
 		s.truth.promotions[a.v] = promotion{o.ID, o.Old, a.m.state.Timeline}
 	}
 	// A conversion is undone even after its operation has ended.
-	if step.Action.Irreversible() && step.Operation != 0 && step.Action != real.ActionUndoConvert && !s.heldRecently(func(state *cluster.State) bool {
+	if step.Action.Irreversible() && step.Operation != 0 && step.Action != plan.ActionUndoConvert && !s.heldRecently(func(state *cluster.State) bool {
 		o, mine := state.Operation, a.m.state.Operation
-		return o != nil && o.ID == step.Operation && (step.Action != real.ActionPromote || o.Phase == mine.Phase && o.Candidate == a.v.name)
+		return o != nil && o.ID == step.Operation && (step.Action != plan.ActionPromote || o.Phase == mine.Phase && o.Candidate == a.v.name)
 	}) {
 		s.fail("S3: %s: %s, which is no longer the operation under way", a.m.name, step)
 	}
 	switch step.Action {
-	case real.ActionStopHard, real.ActionKill, real.ActionRewind, real.ActionRebuild:
+	case plan.ActionStopHard, plan.ActionKill, plan.ActionRewind, plan.ActionRebuild:
 		s.assertTouched(a, step)
-	case real.ActionNone, real.ActionStartPrimary, real.ActionStartStandby, real.ActionRestartPrimary, real.ActionRestartStandby, real.ActionStopClean,
-		real.ActionEndSenders, real.ActionCheckpoint, real.ActionDetach, real.ActionPromote, real.ActionFollow, real.ActionFence, real.ActionCleanUp,
-		real.ActionConvert, real.ActionUndoConvert, real.ActionSwitchVersion, real.ActionExamine:
+	case plan.ActionNone, plan.ActionStartPrimary, plan.ActionStartStandby, plan.ActionRestartPrimary, plan.ActionRestartStandby, plan.ActionStopClean,
+		plan.ActionEndSenders, plan.ActionCheckpoint, plan.ActionDetach, plan.ActionPromote, plan.ActionFollow, plan.ActionFence, plan.ActionCleanUp,
+		plan.ActionConvert, plan.ActionUndoConvert, plan.ActionSwitchVersion, plan.ActionExamine:
 	}
 }
 
@@ -140,7 +140,7 @@ func (s *sim) assertFenced(a *agent) {
 
 // assertTouched checks that a server on a newer timeline than the recorded one is stopped, rewound or rebuilt
 // only if it is marked for a rebuild or an operator has requested one (S6).
-func (s *sim) assertTouched(a *agent, step real.Step) {
+func (s *sim) assertTouched(a *agent, step plan.Step) {
 	now := s.latest()
 	b := now.Backend(a.v.name)
 	if a.v.timeline > now.Timeline && b != nil && !b.Rebuild && b.Recovery == nil {
@@ -398,12 +398,12 @@ func (s *sim) unhealthyReason() string {
 	for _, b := range state.Backends {
 		v := s.server(b.Name)
 		a := s.members[v.host].agent
-		if v == p || state.Passive(b.Name) || excused(real.Report(a.view()).Trouble) {
+		if v == p || state.Passive(b.Name) || excused(plan.Report(a.view()).Trouble) {
 			continue
 		}
 		if b.Status != cluster.StatusUp || b.Role != cluster.RoleStandby || !v.standby || v.receiver == nil || v.receiver.from != p {
 			return b.Name + " does not follow " + p.name + ": it is " + b.Status.String() + " and " + b.Role.String() +
-				"; its agent: " + real.Next(a.view()).String()
+				"; its agent: " + plan.Next(a.view()).String()
 		}
 	}
 	for _, m := range s.members {

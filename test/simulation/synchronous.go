@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	real "github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -127,7 +127,7 @@ func (a *agent) guarantee() {
 	if !v.up || v.starting || v.stopping || v.frozen {
 		return
 	}
-	view := real.GuaranteeView{
+	view := plan.GuaranteeView{
 		Backend: v.name, State: a.m.state, Standby: v.standby, Setting: v.list, Own: true, Tested: a.tested,
 		Primary: !v.standby && a.m.state.Primary == v.name && a.m.state.Timeline == v.timeline,
 	}
@@ -135,7 +135,7 @@ func (a *agent) guarantee() {
 		view.Setting = a.ordered // hide the extra names from the production code
 	}
 	for _, to := range v.senders {
-		sender := real.Sender{Name: to.to.name, Slot: "pgproxy_" + to.to.name, Streams: true, Flush: lsn(to.flushed)}
+		sender := plan.Sender{Name: to.to.name, Slot: "pgproxy_" + to.to.name, Streams: true, Flush: lsn(to.flushed)}
 		if g := a.m.state.Guarantee; g != nil { // simulated standbys change their application_name immediately
 			sender.Name = g.StandbyName(to.to.name)
 		}
@@ -146,7 +146,7 @@ func (a *agent) guarantee() {
 		}
 		view.Senders = append(view.Senders, sender)
 	}
-	step := real.NextGuarantee(view)
+	step := plan.NextGuarantee(view)
 	a.inForce = step.InForce
 	if view.Primary {
 		a.followers, a.renamed = view.Followers(), view.Renamed()
@@ -166,7 +166,7 @@ func (a *agent) guarantee() {
 		v.setNames(*step.Set)
 	case step.Test && v.waiting:
 		v.append(s.record())
-		a.tested = real.TestWrite{ID: g.ID, End: v.end()}
+		a.tested = plan.TestWrite{ID: g.ID, End: v.end()}
 	}
 	a.m.nudge()
 }

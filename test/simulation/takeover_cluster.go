@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/takeover"
+	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
 // majority returns h and the members that follow it, or nil if h cannot be the leader.

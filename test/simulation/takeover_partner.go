@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/takeover"
+	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
 // ailment is a fault that keeps a running member from voting.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/health"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // timerSeeds is the bit of a seed that gives a run drawn timers instead of the default ones. The other bits choose

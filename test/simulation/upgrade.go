@@ -4,7 +4,7 @@ import (
 	"maps"
 	"time"
 
-	real "github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -65,7 +65,7 @@ func (a *agent) convert(t *task) {
 	if v.up {
 		s.fail("S14: %s is converted while it runs", v.name)
 	}
-	*f, v.upgrade.linking = real.UpgradeFiles{Prepared: f.Prepared, Operation: t.step.Operation}, true
+	*f, v.upgrade.linking = plan.UpgradeFiles{Prepared: f.Prepared, Operation: t.step.Operation}, true
 	step := func(takes time.Duration, next func()) {
 		a.m.in(s.between(takes/4, takes), func() {
 			o := a.m.state.Operation
@@ -107,7 +107,7 @@ func (a *agent) switchVersion() {
 	v, f := a.v, a.files.Upgrade
 	v.crash()
 	old := *v
-	if v.upgrade, a.files.Upgrade = (upgradedServer{missing: !f.Converted()}), (real.UpgradeFiles{Switched: newVersion}); !f.Converted() && old.signal && !old.upgrade.missing && !old.torn {
+	if v.upgrade, a.files.Upgrade = (upgradedServer{missing: !f.Converted()}), (plan.UpgradeFiles{Switched: newVersion}); !f.Converted() && old.signal && !old.upgrade.missing && !old.torn {
 		v.upgrade.kept, a.files.Upgrade.Kept = &old, oldVersion
 	} else if f.Converted() {
 		v.system, v.timeline, v.newest, v.history = f.Result.SystemID, 1, 1, nil
@@ -117,11 +117,11 @@ func (a *agent) switchVersion() {
 }
 
 // switchBack gives a standby its old data again, and leaves any other server without data.
-func (a *agent) switchBack(step real.Step) {
+func (a *agent) switchBack(step plan.Step) {
 	v, old := a.v, a.v.upgrade.kept
 	v.crash()
 	v.upgrade = upgradedServer{missing: step.SetAside || old == nil}
-	a.files = real.Files{Upgrade: real.UpgradeFiles{
+	a.files = plan.Files{Upgrade: plan.UpgradeFiles{
 		Prepared: newVersion, Operation: a.m.state.Upgrade.ID, Undone: true, Result: cluster.Conversion{SetAside: v.upgrade.missing},
 	}}
 	if !v.upgrade.missing {

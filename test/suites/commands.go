@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/shellquote"
+	"github.com/pgproxy/pgproxy/internal/text/shellquote"
 )
 
 // steps returns the steps that repeat no other suite of the run.

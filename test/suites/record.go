@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
 )
 
 // A pass records that a suite has passed. Each is a file in the user's cache, named after the suite and the digest of

@@ -26,7 +26,7 @@ var (
 )
 
 // counted lists the packages whose work is counted, relative to this directory.
-var counted = []string{"../../lb", "../../proxy/session"}
+var counted = []string{"../../lb", "../../proxy/core"}
 
 // instrumentedVariable is set in the environment of the process that has the counters.
 const instrumentedVariable = "PGPROXY_TEST_INSTRUMENTED"

@@ -6,26 +6,26 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // A driver runs a session core between a client that sends all its input at once and servers that respond as
 // late as possible.
 type driver struct {
-	core    *session.Core
-	servers [session.Standby + 1]server
+	core    *core.Core
+	servers [core.Standby + 1]server
 	ids     uint64
 }
 
-func newDriver(t *testing.T, start session.Start, standby string) *driver {
+func newDriver(t *testing.T, start core.Start, standby string) *driver {
 	classifier, err := lb.NewClassifier(lb.Default())
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &driver{core: session.New(&env{classifier: classifier, standby: standby})}
+	d := &driver{core: core.New(&env{classifier: classifier, standby: standby})}
 	d.core.Begin(start)
 	return d
 }
@@ -46,7 +46,7 @@ func (d *driver) run(input []byte) bool {
 func (d *driver) settle(input []byte) (met bool) {
 	d.core.Settle()
 	d.core.ToClient().Take(nil, input)
-	for slot := session.Primary; slot <= session.Standby; slot++ {
+	for slot := core.Primary; slot <= core.Standby; slot++ {
 		for _, piece := range d.core.ToServer(slot).Take(nil, input) {
 			d.servers[slot].input = append(d.servers[slot].input, piece...)
 		}
@@ -56,10 +56,10 @@ func (d *driver) settle(input []byte) (met bool) {
 		d.servers[released.Slot].state = released.State
 	}
 	switch {
-	case r.Conn.Slot != session.None:
+	case r.Conn.Slot != core.None:
 		d.ids++
-		name := [...]string{session.Primary: "h1", session.Standby: "h2"}[r.Conn.Slot]
-		d.core.Attach(r.Conn.Slot, session.Attachment{Backend: name, ID: d.ids, Server: 1, Writable: name == "h1", State: d.servers[r.Conn.Slot].state})
+		name := [...]string{core.Primary: "h1", core.Standby: "h2"}[r.Conn.Slot]
+		d.core.Attach(r.Conn.Slot, core.Attachment{Backend: name, ID: d.ids, Server: 1, Writable: name == "h1", State: d.servers[r.Conn.Slot].state})
 	case r.Listen != nil && r.Listen.Waits:
 		d.core.ChannelsJoined(true)
 	case r.Sample:
@@ -75,7 +75,7 @@ func (d *driver) settle(input []byte) (met bool) {
 
 // answer makes the servers respond to all pending messages. It reports whether there were any responses.
 func (d *driver) answer() (answered bool) {
-	for slot := session.Primary; slot <= session.Standby; slot++ {
+	for slot := core.Primary; slot <= core.Standby; slot++ {
 		if b := d.servers[slot].answer(); len(b) > 0 {
 			d.core.Server(slot, b)
 			d.settle(b)
@@ -88,7 +88,7 @@ func (d *driver) answer() (answered bool) {
 // A server is a fake PostgreSQL server. Every statement succeeds without rows, except for "SELECT fail".
 type server struct {
 	input    []byte
-	state    *session.ConnState
+	state    *core.ConnState
 	inTx     bool
 	skips    bool              // true from an error until the next Sync
 	prepared map[string]string // query strings by statement name, or by "/" and portal name
@@ -152,12 +152,12 @@ func (s *server) execute(out []byte, sql string) []byte {
 	return pgwire.AppendCommandComplete(out, tag)
 }
 
-// env is a session.Env with a catalog that never changes and a standby that never lags.
+// env is a core.Env with a catalog that never changes and a standby that never lags.
 type env struct {
-	session.Env // nil; supplies the methods that these tests never call
-	classifier  *lb.Classifier
-	scratch     lb.Scratch
-	standby     string
+	core.Env   // nil; supplies the methods that these tests never call
+	classifier *lb.Classifier
+	scratch    lb.Scratch
+	standby    string
 }
 
 var samples = &cluster.Samples{Primary: "h1", Timeline: 1, Round: 1 << 62, Replayed: []cluster.Replayed{{Backend: "h2", Timeline: 1, LSN: 1, Round: 1 << 62}}}
@@ -166,16 +166,16 @@ func (e *env) Classify(sql []byte) *lb.Verdict {
 	return e.classifier.Classify(catalog, lexSettings, sql, &e.scratch)
 }
 
-func (e *env) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
+func (e *env) CheckReadOnly(sql []byte) core.ReadOnlyCheck {
 	if e.Classify(sql).StaysReadOnly(sql, lexSettings) {
-		return session.ReadOnlyProven
+		return core.ReadOnlyProven
 	}
-	return session.ReadOnlyUnproven
+	return core.ReadOnlyUnproven
 }
 
 func (*env) SetConfig(sql []byte) ([]lb.ConfigChange, bool) { return lb.SetConfig(sql, lexSettings) }
 func (e *env) Choose(string, lb.Target) string              { return e.standby }
-func (*env) Sharing() session.Sharing                       { return session.Sharing{Proof: 1, Schema: 1} }
+func (*env) Sharing() core.Sharing                          { return core.Sharing{Proof: 1, Schema: 1} }
 func (*env) Samples() *cluster.Samples                      { return samples }
 func (*env) Yield() bool                                    { return false }
 func (*env) LongPoolWait(string) bool                       { return false }
@@ -183,7 +183,7 @@ func (*env) Mark() uint64                                   { return 0 }
 func (*env) RequestSample()                                 {}
 func (*env) ReadsAllWrites() bool                           { return false }
 func (*env) ReadsOwnWrites() bool                           { return false }
-func (*env) HasWaiters(session.Slot) bool                   { return false }
+func (*env) HasWaiters(core.Slot) bool                      { return false }
 func (*env) MonotonicReads() bool                           { return false }
 func (*env) Synchronous() bool                              { return false }
 func (*env) DenyOnStandby([]byte)                           {}
@@ -196,7 +196,7 @@ func (*env) NoteWrites([]lb.Tables)                         {}
 func (*env) ClockOff(string) bool                           { return false }
 func (*env) SetWritesInFlight([]lb.Tables)                  {}
 func (*env) LastWrite(lb.Tables) uint64                     { return 0 }
-func (*env) Completed(session.Slot, []byte)                 {}
-func (*env) Failed(session.Slot, bool)                      {}
-func (*env) Routed(session.Slot)                            {}
-func (*env) Answered(session.Slot)                          {}
+func (*env) Completed(core.Slot, []byte)                    {}
+func (*env) Failed(core.Slot, bool)                         {}
+func (*env) Routed(core.Slot)                               {}
+func (*env) Answered(core.Slot)                             {}

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // A script describes the messages that a client sends without waiting for responses: start, each repeated
@@ -127,9 +127,9 @@ func TestSessionIsLinear(t *testing.T) {
 	try := func(s script, mode int) {
 		m := modes[mode]
 		wantLinear(t, fmt.Sprintf("%s: %+q", m.name, s), n, func(n int) func() {
-			start := session.Start{ReadOnly: m.readOnly}
+			start := core.Start{ReadOnly: m.readOnly}
 			if m.pooled {
-				start.Statements, start.MaxStatements, start.SharesListens = session.NewStatements(), 100, true
+				start.Statements, start.MaxStatements, start.SharesListens = core.NewStatements(), 100, true
 			}
 			d, input := newDriver(t, start, m.standby), s.bytes(n)
 			return func() {

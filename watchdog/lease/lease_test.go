@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diskowner"
+	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
 )
 
 const length = time.Second

@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/vishvananda/netlink"
 
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 

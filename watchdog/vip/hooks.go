@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/host/run"
 	"github.com/pgproxy/pgproxy/internal/notify"
-	"github.com/pgproxy/pgproxy/internal/run"
 )
 
 const (

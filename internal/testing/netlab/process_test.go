@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
 )
 
 // TestProcessesNotRead checks that a failure to list a host's processes is reported, and not mistaken for an

@@ -18,7 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/halfopen"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 )
 
 // Rate per second and burst size of the CancelRequests with unknown keys that one client network may send.

@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/cleantext"
-	"github.com/pgproxy/pgproxy/internal/shellquote"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
+	"github.com/pgproxy/pgproxy/internal/text/shellquote"
 )
 
 // watchProblem is the reason why DDL in a database is not reported to pgproxy.

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pgproxy/pgproxy/lb"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // WriteTracker records when any session of this member last wrote to each table. A read on a standby then has
@@ -121,14 +121,14 @@ func (t *TableWrites) note(tables []lb.Tables, round uint64) {
 }
 
 // Last returns the database's entry, and how far a standby must have caught up to serve a read of tables. The
-// latter is the number of a round of WAL position sampling, or session.InFlight if a commit to those tables
+// latter is the number of a round of WAL position sampling, or core.InFlight if a commit to those tables
 // is in progress. at is the session's cached entry, or nil.
 func (w *WriteTracker) Last(at *TableWrites, database string, tables lb.Tables) (*TableWrites, uint64) {
 	for {
 		if at != nil {
 			// A write is noted before it stops counting as in flight. Read in the opposite order, so that a write
 			// that ends in between is not missed.
-			round := uint64(session.InFlight)
+			round := uint64(core.InFlight)
 			if !at.inFlight.Load().has(tables) && !w.shared.inFlight.Load().has(tables) {
 				round = max(at.last(tables), w.shared.last(tables))
 			}

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/lb"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // countedRounds provides the round numbers of a sampler.
@@ -125,7 +125,7 @@ func TestCommitsUnderWay(t *testing.T) {
 	var a, b Commit
 	want := func(tables lb.Tables, flies bool) {
 		t.Helper()
-		if _, round := w.Last(at, "d", tables); (round == session.InFlight) != flies {
+		if _, round := w.Last(at, "d", tables); (round == core.InFlight) != flies {
 			t.Errorf("%v: round %d, under way: %t", tables, round, flies)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"golang.org/x/sys/unix"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 )
 
 const (

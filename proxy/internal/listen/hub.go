@@ -13,11 +13,11 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/notify"
-	"github.com/pgproxy/pgproxy/internal/pgwire"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/backend"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 const (
@@ -157,12 +157,12 @@ func (ls *Hub) Set(sub Subscriber, of Database, channels []string, encoding stri
 	} else {
 		delete(l.wanted, sub)
 	}
-	more := session.Without(channels, before.names)
+	more := core.Without(channels, before.names)
 	for _, name := range more {
 		l.refCounts[name]++
 	}
 	if answer {
-		l.requests = append(l.requests, listenRequest{subscriber: sub, wants: now, addsChannels: len(more) > 0, encoding: encoding, sql: session.ForChannels("LISTEN", more) + listenComment})
+		l.requests = append(l.requests, listenRequest{subscriber: sub, wants: now, addsChannels: len(more) > 0, encoding: encoding, sql: core.ForChannels("LISTEN", more) + listenComment})
 	}
 	l.unsubscribe(sub, before.names, channels)
 	l.wake.Set()
@@ -172,7 +172,7 @@ func (ls *Hub) Set(sub Subscriber, of Database, channels []string, encoding stri
 // channels with no subscribers left. hub.mu must be held.
 func (l *sharedListener) unsubscribe(sub Subscriber, before, now []string) {
 	var unused []string
-	for _, name := range session.Without(before, now) {
+	for _, name := range core.Without(before, now) {
 		if l.subscribers[name] = without(l.subscribers[name], sub); len(l.subscribers[name]) == 0 {
 			delete(l.subscribers, name)
 		}
@@ -182,7 +182,7 @@ func (l *sharedListener) unsubscribe(sub Subscriber, before, now []string) {
 		}
 	}
 	if len(unused) > 0 {
-		l.requests = append(l.requests, listenRequest{sql: session.ForChannels("UNLISTEN", unused)})
+		l.requests = append(l.requests, listenRequest{sql: core.ForChannels("UNLISTEN", unused)})
 	}
 }
 
@@ -312,7 +312,7 @@ func (l *sharedListener) resume() {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
 	if channels := slices.Collect(maps.Keys(l.subscribers)); len(channels) > 0 {
-		l.requests = append([]listenRequest{{resumes: true, sql: session.ForChannels("LISTEN", channels)}}, l.requests...)
+		l.requests = append([]listenRequest{{resumes: true, sql: core.ForChannels("LISTEN", channels)}}, l.requests...)
 	}
 }
 

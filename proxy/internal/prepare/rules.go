@@ -1,5 +1,5 @@
 // Package prepare holds the parts of pool.prepare that sessions share: the compiled rules, the counters that
-// tell which statements repeat and which constants vary, and the trials that find slow plans. Package session prepares
+// tell which statements repeat and which constants vary, and the trials that find slow plans. Package core prepares
 // the statements.
 package prepare
 

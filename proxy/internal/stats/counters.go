@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // Per-statement counters are sharded, so that sessions on different CPUs write to different cache lines. A
@@ -57,8 +57,8 @@ const (
 	numRoutes
 )
 
-func routeOf(slot session.Slot) Route {
-	if slot == session.Standby {
+func routeOf(slot core.Slot) Route {
+	if slot == core.Standby {
 		return Standby
 	}
 	return Primary
@@ -83,7 +83,7 @@ type BackendShard struct {
 }
 
 // Completed counts a statement by its command tag.
-func (c *BackendShard) Completed(slot session.Slot, tag []byte) {
+func (c *BackendShard) Completed(slot core.Slot, tag []byte) {
 	c.statements[routeOf(slot)][kindOf(tag)].Add(1)
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // Metrics holds the Prometheus metrics of the data path and the counters for the SHOW commands.
@@ -91,7 +91,7 @@ func (m *Metrics) Shard(n uint64) int { return int(n % uint64(m.shards)) }
 func (m *Metrics) LimitExceeded(key string) { m.limits.WithLabelValues(key).Inc() }
 
 // BatchDone records how long a query or pipeline took on the server in slot.
-func (m *Metrics) BatchDone(shard int, slot session.Slot, d time.Duration) {
+func (m *Metrics) BatchDone(shard int, slot core.Slot, d time.Duration) {
 	m.duration[routeOf(slot)].observe(shard, d)
 }
 

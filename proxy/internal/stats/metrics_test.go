@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // exposed returns one line for each series of the named metric that has a value.
@@ -58,10 +58,10 @@ func TestStatementsAreCounted(t *testing.T) {
 			shard := i % m.shards
 			primary, standby := &m.ForBackend("h1")[shard], &m.ForBackend("h2")[shard]
 			for range each {
-				primary.Completed(session.Primary, []byte("INSERT 0 1"))
-				primary.Completed(session.Primary, []byte("COMMIT"))
+				primary.Completed(core.Primary, []byte("INSERT 0 1"))
+				primary.Completed(core.Primary, []byte("COMMIT"))
 				primary.Failed(false)
-				standby.Completed(session.Standby, []byte("SELECT 3"))
+				standby.Completed(core.Standby, []byte("SELECT 3"))
 				m.ForBackend("added")[shard].Failed(true)
 				m.duration[Standby].observe(shard, time.Millisecond)
 				m.TxLeftStandby(shard, i < 3)
@@ -152,7 +152,7 @@ func BenchmarkCounting(b *testing.B) {
 		mu.Unlock()
 		counters := &m.ForBackend("h1")[shard]
 		for d := time.Duration(0); pb.Next(); d = (d + 1000) % math.MaxInt32 {
-			counters.Completed(session.Standby, tag)
+			counters.Completed(core.Standby, tag)
 			m.duration[Standby].observe(shard, d)
 		}
 	})

@@ -3,8 +3,8 @@ package stats
 import (
 	"sync/atomic"
 
-	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/routing"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 )
 
 // maxReasons is the number of counters that are reserved for reasons.

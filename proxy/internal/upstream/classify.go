@@ -8,8 +8,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // Reader is the session on whose behalf a query string is classified.
@@ -100,12 +100,12 @@ func (d *Database) DenyOnStandby(sql []byte, settings lb.LexSettings, now int64)
 
 // Sharing returns the current schema version of the database, and whether its catalog is known to
 // be up to date.
-func (d *Database) Sharing(by Reader) session.Sharing {
+func (d *Database) Sharing(by Reader) core.Sharing {
 	// The version includes a counter that changes when a statement is barred from standbys or allowed again,
 	// so that prepared statements are then reclassified.
 	denials := d.cluster.denials.Load()
 	known := d.Catalog.Use()
-	s := session.Sharing{Schema: known.Version + denials, Traits: known.Catalog.Traits()}
+	s := core.Sharing{Schema: known.Version + denials, Traits: known.Catalog.Traits()}
 	switch {
 	case known.Trust == catalog.TrustProven:
 		s.Proof = known.Version

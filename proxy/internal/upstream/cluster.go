@@ -8,13 +8,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/hostnames"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/network/hostnames"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/internal/consistency"
@@ -23,7 +24,6 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/internal/room"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/pool"
-	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
 // Source provides the replicated state of a cluster.
@@ -134,10 +134,10 @@ type Cluster struct {
 	ReadMoves          consistency.MoveLimit
 	Conflicts          Conflicts
 
-	Statements       *session.Statements // prepared statements that sessions share in transaction mode
-	Plans            prepare.Plans       // statements that are slower when pool.prepare prepares them
-	PrimaryOnlyReads Denylist            // first queries of read-only transactions that a standby could not finish
-	NoLastVal        Denylist            // statements after which querying lastval failed
+	Statements       *core.Statements // prepared statements that sessions share in transaction mode
+	Plans            prepare.Plans    // statements that are slower when pool.prepare prepares them
+	PrimaryOnlyReads Denylist         // first queries of read-only transactions that a standby could not finish
+	NoLastVal        Denylist         // statements after which querying lastval failed
 	Catalogs         *catalog.Cache
 	SchemaWatch      *catalog.Watch
 
@@ -163,7 +163,7 @@ type Cluster struct {
 // New creates a Cluster. It opens no connections and starts no background work.
 func New(s *Settings, deps Deps) (*Cluster, error) {
 	c := &Cluster{
-		Deps: deps, Metrics: stats.New(), Statements: session.NewStatements(),
+		Deps: deps, Metrics: stats.New(), Statements: core.NewStatements(),
 		settingsChanged: notify.NewSignal(), lastWrites: consistency.NewLastWrites(), sights: new(prepare.Sights),
 	}
 	c.ShardRoundRobins = make([]lb.WeightedRoundRobin, c.Metrics.Shards())

@@ -67,7 +67,7 @@ func (d *Database) LastWriteBy(user string) (mark uint64, ok bool) {
 }
 
 // LastWriteTo returns the round of WAL position sampling that includes the last write to tables, or
-// session.InFlight while a commit to them is in progress.
+// core.InFlight while a commit to them is in progress.
 func (d *Database) LastWriteTo(tables lb.Tables) (round uint64) {
 	cached := d.writes.Load()
 	now, round := d.cluster.writes.Last(cached, d.Name, tables)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/proxy/session"
+	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // No WAL position can be sampled while the primary is absent. Reads then follow these rules:
@@ -24,7 +24,7 @@ type outage struct {
 }
 
 // everyRound is the round that a standby has replayed under rule 3.
-const everyRound = session.InFlight - 1
+const everyRound = core.InFlight - 1
 
 // prepareOutage fills in r.outage. It returns the time until rule 3 applies, or 0 if there is no such time.
 func (c *Cluster) prepareOutage(r *Routing, state *cluster.State, primary PrimaryAvailability) (overdueIn time.Duration) {

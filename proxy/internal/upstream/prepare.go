@@ -2,7 +2,7 @@ package upstream
 
 import "github.com/pgproxy/pgproxy/proxy/internal/catalog"
 
-// PrepareProof returns the fields Proof, Round and Roles of session.PrepareTerms. In a database in which a plan may
+// PrepareProof returns the fields Proof, Round and Roles of core.PrepareTerms. In a database in which a plan may
 // contain the value of a setting, plans are discarded after each transaction, so nothing is prepared there.
 func (d *Database) PrepareProof() (proof, round uint64, roles uint32) {
 	known := d.Catalog.Current()

@@ -6,7 +6,7 @@ import (
 	"regexp"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/secretfile"
+	"github.com/pgproxy/pgproxy/internal/host/secretfile"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )

@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/pgproxy/pgproxy/failover"
-	"github.com/pgproxy/pgproxy/internal/claim"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/postgres/claim"
 )
 
 // addClaims creates the claim.Sender if the agents of other members may end this member's sessions. It returns the value

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

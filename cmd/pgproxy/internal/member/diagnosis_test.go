@@ -17,9 +17,9 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
 	"github.com/pgproxy/pgproxy/pcp"
-	"github.com/pgproxy/pgproxy/pcp/console"
+	"github.com/pgproxy/pgproxy/pcp/cli"
 )
 
 // situation is what the member h1 knows about a cluster with the primary h1 and the standby h2.
@@ -304,7 +304,7 @@ func statusCommandOutput(t *testing.T, deps pcp.Deps) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	status, err := console.ReadStatus(t.Context(), server.Local("anna"))
+	status, err := cli.ReadStatus(t.Context(), server.Local("anna"))
 	if err != nil {
 		t.Fatal(err)
 	}

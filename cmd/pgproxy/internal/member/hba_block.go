@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/hbablock"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/hbablock"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 const (

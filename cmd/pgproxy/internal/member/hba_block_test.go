@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/hbablock"
+	"github.com/pgproxy/pgproxy/internal/postgres/hbablock"
 )
 
 // A keptServer stands for the server of a blockKeeper, and for the members of its cluster.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 )
 
 func TestDatabaseNeedsOfOffer(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 )
 
 // setFileKeys sets each key below v that ends in _file to its own path, and returns those paths.

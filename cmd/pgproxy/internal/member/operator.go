@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/failover"
-	"github.com/pgproxy/pgproxy/internal/claim"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/postgres/claim"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/page"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/outcome"
-	"github.com/pgproxy/pgproxy/internal/timing"
 )
 
 // newWriteWatcher returns the component that observes whether clients can write, or nil on a witness. For

@@ -9,7 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/hostnames"
+	"github.com/pgproxy/pgproxy/internal/network/hostnames"
 	"github.com/pgproxy/pgproxy/internal/patroni"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/pool"

@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/exhaustion"
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
 )
 
 func TestFileDefects(t *testing.T) {

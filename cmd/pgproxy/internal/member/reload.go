@@ -17,8 +17,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
 )

@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/failover"
-	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/libpq"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
 	"github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/pool"

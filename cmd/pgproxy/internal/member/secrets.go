@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/identity"
-	"github.com/pgproxy/pgproxy/internal/secretfile"
-	"github.com/pgproxy/pgproxy/internal/textfile"
+	"github.com/pgproxy/pgproxy/internal/host/secretfile"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // secrets holds the contents of the configuration's secret files, except the monitor password, which package

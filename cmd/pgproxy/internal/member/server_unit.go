@@ -11,9 +11,9 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
-	"github.com/pgproxy/pgproxy/internal/volumes"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // NoRestartFile returns the path of the drop-in with which pgproxy init and join keep systemd from restarting a unit.

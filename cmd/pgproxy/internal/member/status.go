@@ -15,8 +15,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	dto "github.com/prometheus/client_model/go"
 
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
-	"github.com/pgproxy/pgproxy/internal/halfopen"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 )
 
 // maxStatusConnections limits the connections to the status port, which needs no authentication. Beyond the

@@ -18,8 +18,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/page"

@@ -17,9 +17,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/certfile"
-	"github.com/pgproxy/pgproxy/internal/cpulimit"
-	"github.com/pgproxy/pgproxy/internal/halfopen"
+	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 )
 
 // tlsHandshake is the first byte that a TLS client sends (RFC 8446, 5.1). No HTTP request begins with it.

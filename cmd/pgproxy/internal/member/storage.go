@@ -8,7 +8,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/diskowner"
+	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
 )
 
 // diskSocketVariable is the environment variable that overrides the socket of pgproxy disk. Tests need it

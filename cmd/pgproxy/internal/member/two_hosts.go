@@ -8,7 +8,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover"
-	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover/agent"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 // TestCertificateAfterUpgrade checks that a member uses the certificate of the new version's server before pgproxy

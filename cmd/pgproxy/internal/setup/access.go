@@ -12,7 +12,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/hbablock"
+	"github.com/pgproxy/pgproxy/internal/postgres/hbablock"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

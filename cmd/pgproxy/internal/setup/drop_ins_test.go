@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
-	"github.com/pgproxy/pgproxy/internal/volumes"
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 )
 
 func TestWritableDirectories(t *testing.T) {

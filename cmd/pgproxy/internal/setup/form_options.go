@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/founding"
+	"github.com/pgproxy/pgproxy/internal/joining/founding"
 )
 
 // ParseHosts validates Hosts and Witnesses, and gives each address its canonical form. It appends to Hosts the

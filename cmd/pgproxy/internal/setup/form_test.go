@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/founding"
+	"github.com/pgproxy/pgproxy/internal/joining/founding"
 )
 
 const formSecret = "n0JSmWv3oXzPzMqzZ9nHqmEwIuN9V0b7V0aDq0xLw1k="

@@ -14,8 +14,8 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
-	"github.com/pgproxy/pgproxy/internal/osuser"
+	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/host/osuser"
 )
 
 // These are the paths that the packages and the systemd unit use.

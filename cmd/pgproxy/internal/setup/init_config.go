@@ -15,8 +15,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 

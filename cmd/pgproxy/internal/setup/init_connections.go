@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/pgproxy/pgproxy/internal/readiness"
+	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
 )
 
 // connectionShare returns the number of connection slots that three busy members use on the primary. Each has a health

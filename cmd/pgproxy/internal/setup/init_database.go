@@ -12,8 +12,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgproxy/pgproxy/internal/pgproc"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
 // roleComment marks the roles that init has created, and whose passwords it may therefore replace.

@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/readiness"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
 // requirements returns the settings that the server needs.

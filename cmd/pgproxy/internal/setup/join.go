@@ -17,7 +17,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
-	"github.com/pgproxy/pgproxy/internal/hbablock"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
+	"github.com/pgproxy/pgproxy/internal/postgres/hbablock"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 

@@ -12,9 +12,9 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/pgproxy/pgproxy/internal/invite"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/readiness"
+	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // checkPlace returns an error if the cluster has no place for the host. major is 0 for a witness.

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 )
 
 // collationNotes returns the notes for the plan if this host has other versions of the primary's collations. That is no

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )

@@ -13,10 +13,10 @@ import (
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/invite"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 	"github.com/pgproxy/pgproxy/pcp"
-	"github.com/pgproxy/pgproxy/pcp/console"
+	"github.com/pgproxy/pgproxy/pcp/cli"
 )
 
 const (
@@ -143,7 +143,7 @@ func (j *joining) awaitStandby(ctx context.Context) error {
 		return err
 	}
 	defer local.Close()
-	show, end := console.NewProgressBar(j.Stdout, own.Name)
+	show, end := cli.NewProgressBar(j.Stdout, own.Name)
 	deadline := time.Now().Add(clusterTimeout)
 	for {
 		node, err := findNode(ctx, local, own.Name, own.Address)

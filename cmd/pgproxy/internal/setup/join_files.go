@@ -19,10 +19,10 @@ import (
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover/agent"
-	"github.com/pgproxy/pgproxy/internal/invite"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/readiness"
-	"github.com/pgproxy/pgproxy/internal/secretfile"
+	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
+	"github.com/pgproxy/pgproxy/internal/host/secretfile"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/exhaustion"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 )
 
 // inspectPorts has the member connect to the ports of this host's server and of its clients.

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/internal/exhaustion"
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 )
 
 func TestCheckPorts(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/invite"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 const autoConf = "postgresql.auto.conf"

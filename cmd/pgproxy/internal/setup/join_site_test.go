@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
 )
 
 func TestCheckSite(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/invite"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/joining/invite"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // wantError checks that err contains the text, or is nil if the text is empty.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
-	"github.com/pgproxy/pgproxy/internal/readiness"
+	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 

@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
-	"github.com/pgproxy/pgproxy/internal/founding"
+	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/joining/founding"
 	"github.com/pgproxy/pgproxy/proxy"
 )
 

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent"
-	"github.com/pgproxy/pgproxy/internal/readiness"
-	"github.com/pgproxy/pgproxy/internal/secretfile"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
+	"github.com/pgproxy/pgproxy/internal/host/secretfile"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/pgproxy/pgproxy/internal/osuser"
-	"github.com/pgproxy/pgproxy/internal/volumes"
+	"github.com/pgproxy/pgproxy/internal/host/osuser"
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 )
 
 // This file decides whose rights apply to a path. The server's user can redirect any path below its directories with a

@@ -8,8 +8,8 @@ import (
 	"strconv"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 // This file compares an attempt with the cluster's WAL. To PostgreSQL, a gap in the archive looks like its end.

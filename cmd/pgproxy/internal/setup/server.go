@@ -14,9 +14,9 @@ import (
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/failover/agent"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
-	"github.com/pgproxy/pgproxy/internal/shellquote"
-	"github.com/pgproxy/pgproxy/internal/volumes"
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/text/shellquote"
 )
 
 // A Server describes the layout of PostgreSQL on this host: that of Debian, PGDG or Red Hat, or of an own build. Only

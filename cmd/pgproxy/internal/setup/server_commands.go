@@ -17,8 +17,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/shellquote"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/text/shellquote"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cleantext"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 )
 
 // logTail is the number of bytes at the end of a server log that are searched for messages.

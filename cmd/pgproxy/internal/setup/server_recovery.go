@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 const targetTimeline = "recovery_target_timeline"

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 var (

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/pgproxy/pgproxy/internal/volumes"
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 )
 
 // packageUser is the operating system user and the superuser of PostgreSQL's packages, and the user in pgproxy.service.

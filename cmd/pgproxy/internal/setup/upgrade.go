@@ -16,9 +16,9 @@ import (
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/pgdata"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgdata"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 

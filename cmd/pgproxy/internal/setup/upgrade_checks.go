@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 // This file keeps pgproxy upgrade finish from deleting what is still needed.

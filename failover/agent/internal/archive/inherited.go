@@ -16,9 +16,9 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 // TestUnarchivedBefore generates random timeline histories. It checks that the inherited files are exactly

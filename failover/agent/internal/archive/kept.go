@@ -18,7 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 // A primary that becomes a standby removes the WAL that it has not archived yet. The agent therefore copies

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // Entry is the line of one setting in postgresql.auto.conf, or its absence. Records on disk store it as JSON.

@@ -10,7 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/readiness"
+	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
 )
 
 // Deps holds what the Keeper needs from the agent.

@@ -14,9 +14,9 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/osuser"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/readiness"
+	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
+	"github.com/pgproxy/pgproxy/internal/host/osuser"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 const restartPgproxy = "sudo systemctl restart pgproxy"

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/osuser"
+	"github.com/pgproxy/pgproxy/internal/host/osuser"
 )
 
 const (

@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
-	"github.com/pgproxy/pgproxy/internal/run"
+	"github.com/pgproxy/pgproxy/internal/host/run"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 // ErrGone means that pg_wal no longer has a part of the WAL.

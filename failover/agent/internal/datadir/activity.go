@@ -5,7 +5,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // ProcessState is the state of a process according to /proc/PID/stat (see proc(5)).

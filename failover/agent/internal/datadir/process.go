@@ -13,7 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // Postmaster returns the process ID of the postmaster that runs in the data directory dir, or 0 if there is

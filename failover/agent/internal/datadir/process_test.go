@@ -11,8 +11,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/fakeproc"
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // TestServerThatBegins checks that a postmaster that has not written postmaster.pid yet is not mistaken for

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
 )
 
 // SetSignal creates or removes standby.signal, which determines the role in which the server starts. It

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 // RecordEnd returns the WAL position just after a record. Like PostgreSQL, it aligns the length to 8 bytes

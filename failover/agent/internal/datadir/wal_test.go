@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 func TestRecordEnd(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
 )
 
 // Exists reports whether path names a file, a directory or a symbolic link.

@@ -21,7 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
-	"github.com/pgproxy/pgproxy/internal/run"
+	"github.com/pgproxy/pgproxy/internal/host/run"
 )
 
 // Command returns a Cmd for one of PostgreSQL's binaries. The binary runs with untranslated messages and

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // CreateRuntimeDirectories creates the missing directories for the server's sockets and temporary statistics, as

@@ -10,10 +10,10 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/internal/loginlog"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/loginlog"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 // Config describes the local server. Connect, LogFile, the commands and the timeouts are the keys of the same

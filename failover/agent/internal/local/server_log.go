@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/internal/run"
+	"github.com/pgproxy/pgproxy/internal/host/run"
 )
 
 // logFile returns the path of the server log. It prefers agent.log_file, and then the log file of the Debian

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/fakeproc"
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 )
 
 func idleServer(cfg Config) *Server { return New(cfg, slog.New(slog.DiscardHandler)) }

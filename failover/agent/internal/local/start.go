@@ -17,8 +17,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/run"
-	"github.com/pgproxy/pgproxy/internal/shellquote"
+	"github.com/pgproxy/pgproxy/internal/host/run"
+	"github.com/pgproxy/pgproxy/internal/text/shellquote"
 )
 
 const (

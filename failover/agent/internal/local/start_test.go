@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
-	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 

@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/internal/libpq"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // Startup is the environment and the options with which the host starts its server. The agent uses the same

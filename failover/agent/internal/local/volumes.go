@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/pgproxy/pgproxy/internal/pgproc"
-	"github.com/pgproxy/pgproxy/internal/volumes"
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // RecordVolumes saves the mount points of the running server for CheckVolumes.

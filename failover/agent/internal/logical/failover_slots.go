@@ -11,7 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
 // This file changes the failover slots of PostgreSQL 17 and later: it sets their flag, and drops those that must not

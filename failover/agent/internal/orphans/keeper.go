@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
-	"github.com/pgproxy/pgproxy/internal/claim"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/postgres/claim"
 )
 
 const sweepInterval = 2 * time.Second

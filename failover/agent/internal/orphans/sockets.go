@@ -11,7 +11,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // lostRetransmissions is the number of retransmissions that take about 25 s.

@@ -22,9 +22,9 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
 const (

@@ -10,10 +10,10 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgproc"
-	"github.com/pgproxy/pgproxy/internal/timing"
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // senderWatch is the state that the agent keeps between two checks of the WAL senders.

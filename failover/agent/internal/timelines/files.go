@@ -9,7 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 // placeholder is a history file that occupies its number. It names no parent, so no server follows it

@@ -14,9 +14,9 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/inputlimit"
-	"github.com/pgproxy/pgproxy/internal/pgwal"
-	"github.com/pgproxy/pgproxy/internal/run"
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/host/run"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
 const (

@@ -1,0 +1,274 @@
+package core
+
+import "github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+
+// sendStep is the next step for the queued messages.
+type sendStep uint8
+
+const (
+	sendNow     sendStep = iota // send the messages now
+	sendLater                   // wait for a response, a connection or a WAL position sample
+	sendRoute                   // route the messages again
+	sendNothing                 // the core has answered the messages itself
+)
+
+// dispatch sends the queued messages, which start at b[pos:]. If some of them must wait, it returns false and
+// the number of bytes that it did send.
+func (c *Core) dispatch(b []byte, pos int) (done int, ok bool) {
+	next := sendRoute
+	for next == sendRoute {
+		if next = c.routeQueued(b[pos:]); next == sendNow {
+			next = c.prepareServer(b[pos:])
+		}
+	}
+	if next == sendNow {
+		return c.sendQueued(b, pos)
+	}
+	return 0, next == sendNothing
+}
+
+// routeQueued chooses the slot for the queued messages. base is the buffer of client input that starts with
+// them.
+func (c *Core) routeQueued(base []byte) sendStep {
+	if c.router.requestedSlot() != None || c.exchange.replayPending() || c.rare.shutdownCheck.open {
+		return sendLater
+	}
+	switch {
+	case c.input.batch.slot != None:
+	case c.exchange.queuedCopy():
+		c.input.batch.slot = c.exchange.busy()
+	default:
+		c.input.batch.sampledRun = 0
+		if c.exchange.hasUnopenedTx() && c.continueUnopened(base) {
+			return sendNothing
+		}
+		if c.input.batch.hasSetter {
+			c.router.restrictSetter()
+		}
+		c.router.restrictToMovable()
+		if c.input.batch.beginsBalanced && c.deferBegin(base) {
+			return sendNothing
+		}
+		where := place(c.router.routeFacts())
+		if where == placeNowhere {
+			c.exchange.failStandbyTx()
+			return sendNothing
+		}
+		slot := c.route(where)
+		if slot == None {
+			return sendLater
+		}
+		c.input.batch.slot = slot
+		c.router.noteRoute(slot)
+		c.env.Routed(slot)
+	}
+	if busy := c.exchange.busy(); busy != None && busy != c.input.batch.slot {
+		return sendLater // the other server must finish responding first
+	}
+	return sendNow
+}
+
+// prepareServer gives the chosen connection the session's state before the queued messages are sent, and
+// requests a connection if the slot is empty. base is the buffer of client input that starts with the queued
+// messages.
+func (c *Core) prepareServer(base []byte) sendStep {
+	// Avoid a connection on which PL/pgSQL functions were compiled for another search_path. This check must
+	// come first, because it also determines which connection is requested below.
+	if next := c.replaceStaleTypes(base); next != sendNow {
+		return next
+	}
+	slot, begins := c.input.batch.slot, !c.input.batch.begun()
+	s := c.exchange.conn(slot)
+	switch {
+	case !s.attached():
+		c.router.requestConn(slot)
+		if slot == Primary && begins {
+			// Use the wait for the connection to start checking that the commits that the session saw on a
+			// standby are visible on the primary. The call requests that check as a side effect.
+			c.router.awaitsVisibility()
+		}
+		// If the messages need currval or lastval, request the connection that ran the session's last write.
+		c.router.wantLastWrite(slot == Primary && c.exchange.pooled() && c.sequences.wantsConn(c.input.queued))
+		return sendLater
+	case s.status != serverReady: // the server is about to close the connection
+		return sendLater
+	case c.router.standbyMayHaveRestarted():
+		// The standby may have restarted and lost replay progress, so route the batch again. Record the
+		// standby's run ID, so that this happens only once per restart.
+		c.input.batch.standbyRun, c.input.batch.slot = s.run, None
+		return sendRoute
+	case slot == Primary && begins && c.exchange.readIsDoubtful():
+		c.input.batch.slot = None // routeQueued opens the transaction
+		return sendRoute
+	case slot == Primary && begins && c.router.awaitsVisibility():
+		return sendLater
+	case c.exchange.awaitsTxCheck(): // an internal query in flight may abort the transaction
+		return sendLater
+	}
+	if begins {
+		s.beginProof(c.exchange.batchSharing().Proof)
+		c.sequences.batchSent(needsLastWriteConn(c.input.queued))
+	}
+	if s.clientPending == 0 {
+		c.exchange.applySettings(slot)
+		if slot == Primary && c.input.batch.queriesChannels && s.tx == pgwire.TxIdle {
+			s.injectQuery(listenTo(c.settings.committedChannels()), purposeNone)
+			s.residue |= residueAny
+		}
+		if slot == Primary && c.input.batch.queriesPrepared && s.tx == pgwire.TxIdle {
+			c.exchange.preparer(slot).prepareAll()
+		}
+	}
+	if begins && !c.exchange.queuedCopy() && s.input != inputCopy {
+		c.sequences.discardForeign(s, c.input.queued)
+		if s.plans.inherited {
+			s.discardForeignPlans(c.env, c.input.queued, c.settings.currentParseKey(s))
+		}
+	}
+	switch {
+	case s.setupPending > 0 && (!c.exchange.canReplayQueued() || c.Signals()):
+		// The server has not yet answered the queries that reset the connection or apply settings. If they
+		// fail, the client's messages must go to another connection. So hold the messages back, unless they
+		// can be kept and sent again. A write must never run under the wrong settings or role, and a
+		// replay would deliver no signal.
+		return sendLater
+	case slot == Primary && c.router.isDraining() && !c.exchange.continuesOnPrimary() && !c.router.mayFinish():
+		return sendLater
+	case c.input.batch.failure != nil:
+		c.exchange.failBatch(c.input.batch.failure)
+		return sendNothing
+	case c.exchange.refusesWrites() && c.exchange.beginsReadWrite():
+		if s.clientPending > 0 {
+			return sendLater
+		}
+		c.exchange.failBatch(refusedReadWrite.error())
+		return sendNothing
+	case c.input.vacates && slot == Primary && c.input.awaitsVacancy(c.env, base):
+		return sendLater
+	}
+	if slot == Primary && begins {
+		c.exchange.keepWarnings()
+		c.exchange.beginReadOnly()
+		if c.input.batch.endsLostTx && s.tx == pgwire.TxIdle {
+			c.exchange.reenactLostTx()
+			return sendLater
+		}
+	}
+	if slot == Standby {
+		c.exchange.sendDeferredBegin()
+	}
+	return sendNow
+}
+
+// replaceStaleTypes closes the batch's connection if PL/pgSQL functions were compiled on it for another
+// search_path (see search_path.go). It normally waits for pending responses first. It does not wait in the
+// middle of a batch, because the server would not send the responses before the batch ends. The interrupted
+// batch is then handled as if its connection had been lost.
+func (c *Core) replaceStaleTypes(base []byte) sendStep {
+	slot := c.input.batch.slot
+	if !c.exchange.batchSharing().TypesByPath || !c.exchange.pooled() || !c.router.hasStaleTypes(slot, base) {
+		return sendNow
+	}
+	s := c.exchange.conn(slot)
+	if s.status != serverReady || s.bytesLeft > 0 || s.pending() > 0 && !c.input.batch.begun() {
+		return sendLater
+	}
+	if s.tx != pgwire.TxIdle || c.input.batch.begun() {
+		c.router.noteMovedPath()
+	}
+	if c.closeConn(slot, "functions on the server connection were compiled for another search_path"); len(c.input.queued) > 0 && c.phase != sessionClosed {
+		return sendRoute
+	}
+	return sendNothing
+}
+
+// sendQueued sends the queued messages to the server in the batch's slot. If some of them must wait, it
+// returns false and the number of bytes that it did send.
+func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
+	slot, s := c.input.batch.slot, c.exchange.conn(c.input.batch.slot)
+	begun := batchOnPrimary
+	if slot == Standby {
+		begun = batchOnStandby
+	}
+	var auto *autoStatement // the statement that a plain read uses in place of the unnamed one
+	switch {
+	case !c.exchange.pooled():
+	case c.input.mayBePlainRead():
+		auto, c.input.batch.examined = c.prepareRead(b[pos:]), true
+	case c.input.isSimpleQuery():
+		auto, c.input.batch.examined = c.prepareQuery(b[pos:]), true
+	}
+	c.router.countReads(auto != nil)
+	ends, flushed := false, false
+	for i := range c.input.queued {
+		m := &c.input.queued[i]
+		raw := b[pos+m.off : pos+m.off+m.received]
+		if auto == nil && (c.exchange.refusesWrites() && !c.exchange.checkReadOnly(m, raw) ||
+			m.usesStatement() && m.refused == notRefused && !c.exchange.preparer(slot).statementReady(m) ||
+			(m.signals || c.rare.signal != nil) && !c.signalReady(m, raw)) {
+			s.reportWritesInFlight(c.env)
+			return c.input.dropSent(i), false
+		}
+		c.input.batch.state = max(c.input.batch.state, begun)
+		flushed = slot == Standby && m.typ == pgwire.Flush
+		if flushed {
+			m.replaceFlushWithSync()
+		}
+		if slot == Standby {
+			c.exchange.recordOnStandby(m, raw)
+		} else {
+			c.exchange.recordOnPrimary(m, raw)
+		}
+		if c.listensShared() && m.mayNotify() {
+			c.rare.listens.noteNotify()
+		}
+		switch {
+		case auto == nil && c.rare.signal != nil:
+			c.exchange.sendSignal(c.rare.signal, *m, raw)
+		case auto == nil:
+			c.exchange.send(slot, m, raw, pos+m.off, false)
+		case m.typ == pgwire.Query:
+			c.exchange.sendParameterized(slot, auto, m, raw, c.buffers.query.found.List)
+		default:
+			c.exchange.sendPrepared(slot, auto, m, raw, pos+m.off)
+		}
+		if m.received < m.n {
+			c.input.body.left, c.input.body.to = m.n-m.received, slot
+			if m.refused != notRefused {
+				c.input.body.to = None
+			}
+		}
+		c.input.batch.leavesState = c.input.batch.leavesState || m.refused != notRefused || m.mayLeaveState()
+		ends = ends || m.endsBatch() && s.input != inputSkipped // after an error, only Sync ends the batch
+	}
+	s.reportWritesInFlight(c.env)
+	if ends && s.pending() > 0 {
+		s.responses[len(s.responses)-1].timed = c.input.batch.timed
+		c.exchange.noteBatchEffect(s, c.listensShared())
+	}
+	if ends || !c.input.batch.open {
+		c.input.batch = batch{flushed: flushed}
+	}
+	return 0, true
+}
+
+// QueuedSummary returns lb.Verdict.Summary for the first statement that the queued messages run or, failing
+// that, prepare. It is meant to be called from Env.Routed.
+func (c *Core) QueuedSummary() (summary string) {
+	for i := range c.input.queued {
+		switch m := &c.input.queued[i]; {
+		case m.typ == pgwire.Bind && m.st != nil && m.st.verdict != nil:
+			return m.st.verdict.Summary
+		case m.verdict == nil:
+		case m.typ != pgwire.Parse:
+			return m.verdict.Summary
+		case summary == "":
+			summary = m.verdict.Summary
+		}
+	}
+	return summary
+}
+
+// Unsent reports whether client messages have been routed but not sent yet, for example because the core is
+// still preparing the server connection for them.
+func (c *Core) Unsent() bool { return len(c.input.queued) > 0 && c.input.batch.slot != None }

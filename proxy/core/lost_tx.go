@@ -1,0 +1,194 @@
+package core
+
+import (
+	"bytes"
+	"cmp"
+
+	"github.com/jackc/pgerrcode"
+
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/lb"
+)
+
+// lostTx is the state of a session whose transaction was lost with its server. Until the client ends the
+// transaction, the core responds in place of a server, and so needs no connection. It rejects all statements
+// except those that end the transaction.
+type lostTx struct {
+	state lostTxState
+	// unreported is the error that informs the client of the loss. It is nil if the client has been informed.
+	unreported []byte
+}
+
+type lostTxState uint8
+
+const (
+	lostTxNone   lostTxState = iota
+	lostTxFailed             // the client has not ended the lost transaction yet
+	lostTxEnded              // an Execute ended the transaction, and its batch is still open
+)
+
+// set records the state of the lost transaction and the error, if any, that the client has yet to receive.
+func (l *lostTx) set(state txState, unreported []byte) {
+	l.state, l.unreported = lostTxNone, unreported
+	if state != txOutside {
+		l.state = lostTxFailed
+	}
+}
+
+// open reports whether a lost transaction is in progress, so that the core answers the client's messages in
+// place of a server. failed reports whether the client has yet to end that transaction.
+func (l *lostTx) open() bool   { return l.state != lostTxNone }
+func (l *lostTx) failed() bool { return l.state == lostTxFailed }
+
+// refuse returns the error for a message in the lost transaction. If the client has not been told of the loss
+// yet, it returns the error that does so. Otherwise it returns raw.
+func (l *lostTx) refuse(raw []byte) []byte {
+	if l.unreported != nil {
+		raw, l.unreported = l.unreported, nil
+	}
+	return raw
+}
+
+// end returns the response to a statement that PostgreSQL accepts in a failed transaction, such as COMMIT or
+// ROLLBACK. ok is false if the response is an error. ROLLBACK TO and AND CHAIN fail, because the savepoints
+// and the server are gone. COMMIT fails if the client does not yet know that the transaction was lost.
+func (l *lostTx) end(v *lb.Verdict) (answer []byte, ok bool) {
+	if v.Effects&lb.EffectEnd == 0 || v.Effects&lb.EffectChain != 0 {
+		return l.refuse(proxyError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again")), false
+	}
+	l.state = lostTxNone
+	if raw := l.refuse(nil); raw != nil && !v.Rollback {
+		return raw, false
+	}
+	return pgwire.AppendCommandComplete(nil, "ROLLBACK"), true
+}
+
+// answerLostTx responds to a client message in place of a server. It returns false if the message must be
+// sent to a server instead. b is the message, or the start of a large message of n bytes.
+func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
+	l := &x.cold.lostTx
+	x.cold.unopened.forget()
+	taken := typ == pgwire.Sync || typ == pgwire.Flush
+	switch {
+	case l.state == lostTxFailed:
+		x.statements.setSchema(x.sharing.Schema)
+		taken = x.answerInFailedTx(typ, b)
+	case typ != pgwire.Flush:
+		if l.state = lostTxNone; taken {
+			x.sendReady()
+		}
+	}
+	if taken {
+		x.input.queuedLen += len(b)
+		x.input.body.left, x.input.body.to = n-len(b), None
+	}
+	return taken
+}
+
+// answerInFailedTx responds to a message in the lost transaction. It returns false if a server must run the
+// message instead. That applies to a multi-statement Query that starts by ending the transaction, unless it
+// would commit and the client does not know of the loss.
+func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
+	l := &x.cold.lostTx
+	m := x.statements.classify(typ, b, false)
+	v := m.verdict
+	if st := cmp.Or(m.st, m.portal); st != nil {
+		v = st.verdict
+	}
+	answer, ok := []byte(nil), true
+	switch {
+	case typ == pgwire.Sync:
+		x.sendReady()
+		return true
+	case typ == pgwire.Flush:
+		return true
+	case typ == pgwire.Close:
+		answer = pgwire.AppendEmpty(nil, pgwire.CloseComplete)
+	case typ == pgwire.Query && v.Statements > 1 && l.endsWith(x.statements.firstOfSeveral(b)):
+		x.statements.cancel(m.changeSeq)
+		l.set(txOutside, nil)
+		x.input.batch.endsLostTx = true
+		return false
+	case v == nil || !runsInFailedTx(v) || typ == pgwire.Parse && m.prev != nil && m.name != "":
+		answer, ok = l.refuse(abortedError()), false
+	case typ == pgwire.Parse:
+		answer = pgwire.AppendEmpty(nil, pgwire.ParseComplete)
+	case typ == pgwire.Bind:
+		answer = pgwire.AppendEmpty(nil, pgwire.BindComplete)
+	case typ == pgwire.Describe:
+		answer = describeTxCommand(nil, m.stmt)
+	default:
+		if answer, ok = l.end(v); ok && typ == pgwire.Execute {
+			l.state = lostTxEnded
+		}
+	}
+	if !ok {
+		x.beginFailure(answer, true)
+		x.missBytes(&m, b)
+	}
+	if x.commitsMissedChange(&m, b) || x.endIfChanged() {
+		return true
+	}
+	x.toClient(None, answer)
+	switch {
+	case ok || typ == pgwire.Query:
+		x.statements.confirm(m.changeSeq)
+	case m.name == "": // a failed Parse still drops the old unnamed statement
+		x.statements.confirmDropped(m.changeSeq)
+	default:
+		x.statements.cancel(m.changeSeq)
+	}
+	if typ == pgwire.Query || typ == pgwire.FunctionCall {
+		x.sendReady()
+	} else {
+		x.input.skipsToSync = !ok
+	}
+	return true
+}
+
+// abortedError returns PostgreSQL's error for a statement in a failed transaction.
+func abortedError() []byte {
+	return pgwire.AppendError(nil, pgwire.SeverityError, pgerrcode.InFailedSQLTransaction,
+		"current transaction is aborted, commands ignored until end of transaction block", "", "")
+}
+
+// runsInFailedTx reports whether PostgreSQL accepts the statement in a failed transaction.
+func runsInFailedTx(v *lb.Verdict) bool {
+	return v.Statements == 1 && (v.Effects&lb.EffectEnd != 0 ||
+		v.Effects&lb.EffectSavepoint != 0 && (v.Savepoint == lb.SavepointRollback || v.Savepoint == lb.NoSavepoint))
+}
+
+// endsWith reports whether a statement ends the lost transaction without an error. v may be nil.
+func (l *lostTx) endsWith(v *lb.Verdict) bool {
+	return v != nil && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd && (v.Rollback || l.unreported == nil)
+}
+
+// reenactLostTx gives the primary a failed transaction for the queued Query to end, so that its COMMIT has the tag ROLLBACK.
+func (x *exchange) reenactLostTx() {
+	x.preparer(Primary).ensureQueried(&x.input.queued[0]) // a failed transaction can prepare nothing
+	x.server[Primary].injectQuery("BEGIN", purposeNone)
+	x.failTransaction(Primary)
+}
+
+// firstOfSeveral returns the verdict on the first statement of the Query message b if a semicolon follows it, and nil
+// otherwise. b may be the start of a large message.
+func (n *statements) firstOfSeveral(b []byte) *lb.Verdict {
+	sql, _, _ := bytes.Cut(b[pgwire.HeaderLen:], []byte{0})
+	first, _, several := bytes.Cut(bytes.TrimLeft(lb.WithoutComments(sql), "; \t\r\n"), []byte(";"))
+	if !several {
+		return nil
+	}
+	if v := n.verdictOn(first); v.Statements == 1 {
+		return v
+	}
+	return nil
+}
+
+// describeTxCommand appends the response to a Describe of a statement or portal that has no parameters and
+// returns no rows.
+func describeTxCommand(out []byte, statement bool) []byte {
+	if statement {
+		out = pgwire.AppendMessage(out, pgwire.ParameterDescription, []byte{0, 0})
+	}
+	return pgwire.AppendEmpty(out, pgwire.NoData)
+}

@@ -1,0 +1,250 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/lb/lbtest"
+)
+
+// fakeEnv is an Env that scripts control.
+type fakeEnv struct {
+	adjust func(*lb.Verdict) // changes each verdict; may be nil
+
+	fakePreparation
+	inFlight   bool // the core has reported writes in flight
+	classifier *lb.Classifier
+	catalog    *lb.Catalog
+	scratch    lb.Scratch
+	choose     string
+	confirms   bool
+	listens    bool
+	reading    bool // the catalog is being read
+	longWait   bool
+	awaited    bool   // other sessions are waiting for connections
+	suspects   bool   // no statement is proven to be clean
+	proof      uint64 // Sharing.Proof
+	schema     uint64 // Sharing.Schema
+	traits     lb.Traits
+	samples    *cluster.Samples
+	mark       uint64
+	written    uint64
+	elsewhere  uint64 // round of the last write to tables that no statement reads
+	altered    uint64 // round of the last schema change
+	roles      uint64 // SchemaRound
+	bound      *lb.Verdict
+	isolation  string // default_transaction_isolation of the role
+	clockOff   bool
+	noLastVal  bool   // NoteNoLastValue was called
+	readings   uint64 // number of catalog reads
+	now        time.Duration
+	txBegan    time.Duration
+	events     []string
+
+	untilWrite    bool
+	readsAlone    bool // DefaultsToReadCommitted
+	unopened      int  // transactions that ended unopened
+	stayed, moved int  // transactions that may write, by how they left the standby
+}
+
+func (e *fakeEnv) wrote([]lb.Tables) { e.event("wrote") }
+
+func (e *fakeEnv) lastWrite(t lb.Tables) uint64 {
+	switch {
+	case !t.Known:
+		return max(e.written, e.elsewhere, e.altered)
+	case t.Schema && len(t.Buckets) == 0:
+		return e.altered
+	}
+	return max(e.written, e.altered)
+}
+
+func (e *fakeEnv) set(t *testing.T, key, value string) {
+	s := *e.samples
+	number := func() uint64 {
+		n, err := strconv.ParseUint(value, 10, 64)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return n
+	}
+	switch key {
+	case "until-write":
+		e.untilWrite = true
+	case "reads-alone":
+		e.untilWrite, e.readsAlone = true, true
+	case "constants":
+		e.constants = true
+	case "now":
+		e.now = time.Duration(number()) * time.Millisecond
+	case "confirms":
+		e.confirms = true
+	case "reading":
+		e.reading = value == "on"
+	case "awaited":
+		e.awaited = value == "on"
+	case "typed":
+		e.traits.TypesByPath = true
+	case "proof":
+		e.proof = number()
+	case "prepare": // pool.prepare applies, with this PrepareTerms.Period
+		e.proof, e.prepareMode, e.terms = 1, PrepareOn, PrepareTerms{Proof: 1, Period: uint32(number())}
+	case "clock-off":
+		e.clockOff = true
+	case "isolation":
+		e.isolation = strings.ReplaceAll(value, "-", " ")
+	case "long-wait":
+		e.longWait = true
+	case "volatile":
+		e.catalog = lbtest.Catalog(lbtest.Schema{Tables: []string{"t"}, Functions: []lbtest.Function{{Name: value, Volatile: true}}})
+	case "listens":
+		e.listens = true
+	case "choose":
+		e.choose = value
+	case "mark":
+		e.mark = number()
+	case "round":
+		s.Round = number()
+	case "lsn":
+		s.LSN = cluster.LSN(number())
+	case "written": // sampling round that includes other sessions' last write
+		e.written = number()
+	case "written-elsewhere": // a write to tables that the script does not read
+		e.elsewhere = number()
+	case "altered": // a schema change by another session
+		e.altered = number()
+	case "roles":
+		e.roles = number()
+	case "timeline":
+		s.Timeline = uint32(number())
+	default:
+		r := cluster.Replayed{Backend: key, Timeline: s.Timeline, LSN: cluster.LSN(number())}
+		if r.LSN >= s.LSN {
+			r.Round = s.Round
+		}
+		s.Replayed = []cluster.Replayed{r}
+	}
+	e.samples = &s
+}
+
+func (e *fakeEnv) event(format string, args ...any) {
+	e.events = append(e.events, fmt.Sprintf(format, args...))
+}
+
+func (e *fakeEnv) Classify(sql []byte) *lb.Verdict {
+	if e.suspects {
+		w := *e.classifier.Classify(e.catalog, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}, sql, &e.scratch)
+		w.Clean = false
+		return &w
+	}
+	v := e.classifier.Classify(e.catalog, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}, sql, &e.scratch)
+	v = prove(v.UnderIsolation(e.isolation, sql), strings.Join(strings.Fields(string(lb.WithoutComments(sql))), " "))
+	if e.adjust != nil {
+		e.adjust(v)
+	}
+	return v
+}
+
+// prove adds proofs to a verdict, based on naming conventions. The table "numbered" has a sequence. The
+// functions "unproven" and "asks" may leave session state, "sets_zone" changes TimeZone for its transaction,
+// and "newer" caches plans.
+func prove(v *lb.Verdict, sql string) *lb.Verdict {
+	w := *v
+	has := func(words ...string) bool {
+		return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(strings.ToLower(sql), word) })
+	}
+	w.Clean = !has("unproven", "asks")
+	w.Asks = has("asks")
+	if w.Asks {
+		w.AskedSettings = []string{"app.tenant"}
+		switch {
+		case has("asks_path"):
+			w.AskedSettings = []string{"search_path"}
+		case has("asks_roles"):
+			w.AskedSettings = []string{"role", "session_authorization"}
+		case has("asks_replica"):
+			w.AskedSettings = []string{"session_replication_role"}
+		}
+	}
+	w.MovesMeaning, w.NoPlans = has("sets_zone"), !has("newer")
+	w.NoNextval = !has("nextval", "numbered")
+	w.NoCurrval = !has("currval", "lastval")
+	w.Reads.Known, w.Writes.Known = true, true
+	if has(" from ") {
+		w.Reads.Buckets = []uint16{0}
+	}
+	w.Clock = has("now()", "now ( )")
+	w.Untyped = false
+	return &w
+}
+
+func (*fakeEnv) Synchronous() bool { return false }
+
+func (e *fakeEnv) Sharing() Sharing {
+	return Sharing{Proof: e.proof, Schema: e.schema, Traits: e.traits}
+}
+func (e *fakeEnv) HasWaiters(Slot) bool { return e.awaited }
+
+func (e *fakeEnv) SetConfig(sql []byte) ([]lb.ConfigChange, bool) {
+	return lb.SetConfig(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
+}
+
+func (*fakeEnv) Assignments(sql []byte) []lb.Assignment {
+	return lb.Assignments(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
+}
+
+func (*fakeEnv) SettingsRead(sql []byte) ([]lb.SettingRead, bool) {
+	return lb.SettingsRead(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
+}
+
+func (e *fakeEnv) SchemaRound() uint64              { return e.roles }
+func (*fakeEnv) EmptyByDefault(string, string) bool { return false }
+
+func (e *fakeEnv) CheckReadOnly(sql []byte) ReadOnlyCheck {
+	switch {
+	case e.reading:
+		return ReadOnlyPending
+	case e.Classify(sql).StaysReadOnly(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}):
+		return ReadOnlyProven
+	}
+	return ReadOnlyUnproven
+}
+
+func (*fakeEnv) ReadsFollowWrites() bool { return true }
+
+func (*fakeEnv) Yield() bool { return false }
+
+func (e *fakeEnv) Show(name string) string                    { return "SELECT rows of " + name }
+func (e *fakeEnv) Choose(string, lb.Target) string            { return e.choose }
+func (e *fakeEnv) Samples() *cluster.Samples                  { return e.samples }
+func (e *fakeEnv) Mark() uint64                               { return e.mark }
+func (e *fakeEnv) RequestSample()                             { e.event("asks for a sample") }
+func (e *fakeEnv) MonotonicReads() bool                       { return e.confirms }
+func (e *fakeEnv) ReadsOwnWrites() bool                       { return true }
+func (e *fakeEnv) ReadsAllWrites() bool                       { return false }
+func (e *fakeEnv) LongPoolWait(string) bool                   { return e.longWait }
+func (e *fakeEnv) KeepsListening() bool                       { return e.listens }
+func (e *fakeEnv) ParameterStatus(Slot, []byte, []byte, bool) {}
+func (e *fakeEnv) DenyOnStandby(sql []byte)                   { e.event("denies on standbys: %s", sql) }
+func (e *fakeEnv) CatalogReads() uint64                       { return e.readings }
+func (e *fakeEnv) CatalogChanged([]byte)                      { e.event("catalog changed") }
+func (e *fakeEnv) CloseIdle(Slot)                             { e.event("closes idle connections") }
+func (e *fakeEnv) NoteWrites(tables []lb.Tables)              { e.wrote(tables) }
+func (e *fakeEnv) NotePrimaryOnly(v *lb.Verdict)              { e.bound = v }
+func (e *fakeEnv) IsPrimaryOnly(v *lb.Verdict) bool           { return e.bound != nil }
+func (e *fakeEnv) NoteNoLastValue(*lb.Verdict)                { e.noLastVal = true }
+func (e *fakeEnv) HasNoLastValue(*lb.Verdict) bool            { return e.noLastVal }
+func (e *fakeEnv) ClockOff(string) bool                       { return e.clockOff }
+func (e *fakeEnv) SetWritesInFlight(t []lb.Tables)            { e.inFlight = len(t) > 0 }
+func (e *fakeEnv) LastWrite(t lb.Tables) uint64               { return e.lastWrite(t) }
+func (e *fakeEnv) Completed(Slot, []byte)                     {}
+func (e *fakeEnv) SuspectPrimary()                            {}
+func (e *fakeEnv) Failed(Slot, bool)                          {}
+func (e *fakeEnv) Routed(Slot)                                {}
+func (e *fakeEnv) Answered(Slot)                              {}

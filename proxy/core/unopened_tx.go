@@ -1,0 +1,306 @@
+package core
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/internal/routing"
+	"github.com/pgproxy/pgproxy/lb"
+)
+
+// With balance.transactions: until_write, a transaction is unopened until a statement needs it on a server. In READ
+// COMMITTED each statement takes its own snapshot, so a read returns the same rows without a transaction:
+//
+//  1. The core answers BEGIN, COMMIT, ROLLBACK and savepoint commands that cannot fail (tx_control.go).
+//  2. A batch that meets runsAlone is routed, prepared and retried like a read outside a transaction. Only the
+//     status in its ReadyForQuery differs. The next batch waits for that message.
+//  3. If such a batch ends with an error from any source, the transaction has failed.
+//  4. Any other batch opens the transaction. Its BEGIN and savepoints enter the replay buffer as if a standby had run
+//     them, and the rules of until_write.go apply. A failed transaction is also failed on the primary.
+//  5. If the transaction has read, it takes a snapshot when it is opened, so that its isolation level can no longer
+//     be changed. It is given up if the primary reports a level above READ COMMITTED.
+//  6. A read that a schema change has turned into a write would commit. So the transaction is also opened if the schema
+//     changes while the read waits for the primary, or if a standby has refused the read.
+
+// TxDeferrer is an optional extension of TxBalancer. Without it, the first read opens a transaction.
+type TxDeferrer interface {
+	// DefaultsToReadCommitted reports whether the session's statements outside a transaction are READ COMMITTED.
+	DefaultsToReadCommitted() bool
+	// TxEndedUnopened is called when a transaction has ended that no server has seen.
+	TxEndedUnopened()
+}
+
+// unopenedTx is a transaction of the client that no server has.
+type unopenedTx struct {
+	state       unopenedState
+	readsAlone  bool // the default isolation level allows rule 2
+	usedStandby bool
+	// answeredLast is true if the core has ended such a transaction, and no server has completed a batch since.
+	answeredLast bool
+
+	begin, first *lb.Verdict // first is that of the first read, or nil
+	sql          []byte      // the BEGIN and the savepoints as one query string
+	savepoints   []unopenedSavepoint
+}
+
+type unopenedState uint8
+
+const (
+	unopenedNone    unopenedState = iota // the session has no unopened transaction
+	unopenedIdle                         // between two batches
+	unopenedReading                      // a batch runs under rule 2
+	unopenedFailed
+)
+
+type unopenedSavepoint struct {
+	verdict    *lb.Verdict
+	start, end int // range of its command in unopenedTx.sql
+}
+
+// maxUnopenedSQL limits unopenedTx.sql, in bytes, so that it leaves room in the replay buffer.
+const maxUnopenedSQL = 16 << 10
+
+// nextStatement separates two statements, even if the first one ends with a comment.
+const nextStatement = "\n;"
+
+// afterReads holds the statements of rule 5. They take the server a quarter of the CPU time of checkIsolation's query.
+const afterReads = nextStatement + "SELECT" + nextStatement + "SHOW transaction_isolation"
+
+// hasUnopenedTx reports whether the client is in a transaction that no server has.
+func (x *exchange) hasUnopenedTx() bool { return x.cold.unopened.state != unopenedNone }
+
+// status returns the transaction status for a ReadyForQuery.
+func (u *unopenedTx) status() byte {
+	switch u.state {
+	case unopenedNone:
+		return pgwire.TxIdle
+	case unopenedFailed:
+		return pgwire.TxFailed
+	default:
+		return pgwire.TxInTransaction
+	}
+}
+
+// activeWithoutServer reports whether the client is in a transaction that has not begun on the primary, or has just
+// ended an unopened one. A server then overestimates how long the session has been idle.
+func (x *exchange) activeWithoutServer() bool {
+	return x.hasUnopenedTx() || x.txOnStandby.mayWrite || x.txMoving() || x.cold.unopened.answeredLast
+}
+
+// deferBegin answers the BEGIN at the start of the queued batch without sending it to a server, and reports whether
+// it has done so. It does so only if the BEGIN ends the batch, or is followed only by reads that need no transaction
+// on a server. base is the client input that starts with the queued messages.
+func (c *Core) deferBegin(base []byte) bool {
+	n := controlLen(c.input.queued, base)
+	if n == 0 || !c.input.queued[n-1].beginsBalanced || c.input.batch.kind != batchBegins {
+		return false
+	}
+	whole := endsAfter(c.input.queued, n)
+	if !c.exchange.beginUnopened(&c.input.queued[n-1], base, whole, c.input.queued[n:]) {
+		return false
+	}
+	tag, _ := plainBegin(c.input.queued[n-1].verdict)
+	if c.exchange.answerControl(c.input.queued[:n], tag); whole {
+		c.endAnsweredBatch()
+		return true
+	}
+	// Skip the BEGIN, and let Client classify the reads as a batch of their own.
+	c.input.body.left, c.input.body.to = c.input.queued[n].off, None
+	c.input.requeue(&c.statements)
+	return true
+}
+
+// beginUnopened starts an unopened transaction with the statement that m runs, if that is possible. Unless whole is
+// true, the batch continues with the statements in rest.
+func (x *exchange) beginUnopened(m *message, base []byte, whole bool, rest []message) bool {
+	sql := m.sqlText(base)
+	if len(x.replay.messages) > 0 || len(sql) > maxUnopenedSQL {
+		return false
+	}
+	deferrer, ok := x.env.(TxDeferrer)
+	u := &x.writableCold().unopened
+	*u = unopenedTx{readsAlone: ok && deferrer.DefaultsToReadCommitted(), begin: m.verdict, sql: append(u.sql[:0], sql...), savepoints: u.savepoints[:0]}
+	if _, alone := x.runsAlone(rest); !whole && !alone {
+		return false
+	}
+	u.state = unopenedIdle
+	x.startTxClock()
+	return true
+}
+
+// endAnsweredBatch completes a batch whose statement the core has answered.
+func (c *Core) endAnsweredBatch() {
+	c.input.batch = batch{}
+	c.deferReady(None) // sends the notifications that were held back, and delays only the primary's ReadyForQuery
+	c.exchange.sendReady()
+}
+
+// continueUnopened decides how the queued batch runs in an unopened transaction. It returns true if the core has
+// answered the batch, and false if the batch must be routed. It may be called again for the same batch.
+func (c *Core) continueUnopened(base []byte) bool {
+	if n := controlLen(c.input.queued, base); n > 0 && endsAfter(c.input.queued, n) {
+		if tag := c.exchange.controlUnopened(&c.input.queued[n-1], base); tag != "" {
+			c.exchange.answerControl(c.input.queued[:n], tag)
+			c.endAnsweredBatch()
+			return true
+		}
+	}
+	c.exchange.readOrOpen()
+	return false
+}
+
+// controlUnopened runs the statement of m under rule 1 and returns its command tag. It returns "" if the statement
+// needs a server.
+func (x *exchange) controlUnopened(m *message, base []byte) (tag string) {
+	u, v := &x.cold.unopened, m.verdict
+	failed := u.state == unopenedFailed
+	switch {
+	case !v.ValidControl || v.Hint == lb.ToPrimary:
+		return ""
+	case v.Savepoint == lb.NoSavepoint:
+		if x.endUnopened(); failed || v.Rollback {
+			return "ROLLBACK"
+		}
+		return "COMMIT"
+	case failed && v.Savepoint != lb.SavepointRollback:
+		return ""
+	case v.Savepoint == lb.SavepointSet:
+		start, sql := len(u.sql), m.sqlText(base)
+		if start+len(sql) > maxUnopenedSQL {
+			return ""
+		}
+		u.sql = append(append(u.sql, nextStatement...), sql...)
+		u.savepoints = append(u.savepoints, unopenedSavepoint{v, start, len(u.sql)})
+		return "SAVEPOINT"
+	}
+	for i, named := range slices.Backward(u.savepoints) {
+		switch {
+		case named.verdict.Name != v.Name:
+		case v.Savepoint == lb.SavepointRelease:
+			u.sql, u.savepoints = u.sql[:named.start], u.savepoints[:i]
+			return "RELEASE"
+		default:
+			u.sql, u.savepoints, u.state = u.sql[:named.end], u.savepoints[:i+1], unopenedIdle
+			return "ROLLBACK"
+		}
+	}
+	return ""
+}
+
+func (x *exchange) endUnopened() {
+	u := &x.cold.unopened
+	u.state, u.answeredLast = unopenedNone, true
+	x.statements.forgetPortals()
+	if u.usedStandby {
+		x.noteLeftStandby(false)
+	}
+	if deferrer, ok := x.env.(TxDeferrer); ok {
+		deferrer.TxEndedUnopened()
+	}
+}
+
+// isIndependentRead reports whether a statement is proven to do the same inside and outside a READ COMMITTED
+// transaction that has not written. A result that depends on the server may also depend on the connection or the
+// transaction, as that of pg_backend_pid or pg_locks does.
+func isIndependentRead(v *lb.Verdict) bool { return v.Read && !v.NeedsTx && isPlainRead(v) }
+
+// runsAlone reports whether the messages are a whole batch that may run under rule 2, and returns the verdict on its
+// first read, if it has one. The catalog must be current, because a statement that has begun to write would commit.
+func (x *exchange) runsAlone(queued []message) (first *lb.Verdict, ok bool) {
+	u := &x.cold.unopened
+	if !u.readsAlone || !x.proofHolds() || len(queued) == 0 || !queued[len(queued)-1].endsBatch() || unmovable(queued) != routing.None {
+		return nil, false
+	}
+	for i := range queued {
+		m := &queued[i]
+		switch v := m.statementVerdict(); {
+		case x.kindOf(m) > batchReads:
+			return nil, false
+		case v == nil || v.Show != "" || m.typ == pgwire.Close:
+		case !isIndependentRead(v):
+			return nil, false
+		case first == nil && m.typ != pgwire.Describe:
+			first = v
+		}
+	}
+	return first, u.first != nil || first == nil || !x.env.IsPrimaryOnly(first)
+}
+
+// proofHolds reports whether the verdicts of the current batch are proven, and would be the same now. A statement that is
+// barred from standbys changes Sharing.Schema too.
+func (x *exchange) proofHolds() bool {
+	now := x.env.Sharing()
+	return now.Proof != 0 && now.Proof == x.sharing.Proof && now.Schema == x.sharing.Schema
+}
+
+// readIsDoubtful reports whether rule 6 applies to the batch that is about to be sent to the primary.
+func (x *exchange) readIsDoubtful() bool {
+	return x.cold.unopened.state == unopenedReading && !x.proofHolds()
+}
+
+// readOrOpen lets the queued batch run alone (rule 2), or opens the transaction for it (rules 4 and 5).
+func (x *exchange) readOrOpen() {
+	u := &x.cold.unopened
+	if first, alone := x.runsAlone(x.input.queued); alone && u.state != unopenedFailed {
+		if u.state = unopenedReading; u.first == nil {
+			u.first = first
+		}
+		return
+	}
+	x.replay.reset(replayBuffer{})
+	x.openTx()
+}
+
+// openTx puts the transaction's BEGIN and savepoints into the replay buffer, ahead of any read that waits there.
+func (x *exchange) openTx() {
+	u := &x.cold.unopened
+	if u.first != nil {
+		u.sql = append(u.sql, afterReads...)
+	}
+	raw := pgwire.AppendQuery(nil, string(u.sql))
+	begin := message{typ: pgwire.Query, n: len(raw), received: len(raw), verdict: u.begin, beginsBalanced: true}
+	x.replay.insertAnswered(begin, raw)
+	x.replay.slot = Standby
+	x.txOnStandby.note(&begin)
+	x.txOnStandby.clocked = true
+	for _, savepoint := range u.savepoints {
+		x.settings.trackTxCommand(savepoint.verdict, []byte("SAVEPOINT"))
+	}
+	r, failed := &x.txOnStandby, u.state == unopenedFailed
+	r.deferred, r.first, r.readOnStandby = true, u.first, u.usedStandby
+	r.failed, r.answered, r.hasState = failed, failed, failed
+	u.state = unopenedNone
+}
+
+// noteServerReady is called when the server in slot has completed a client batch, which has failed or not.
+func (u *unopenedTx) noteServerReady(slot Slot, failed bool) {
+	u.answeredLast = false
+	if u.state != unopenedReading {
+		return
+	}
+	u.state, u.usedStandby = unopenedIdle, u.usedStandby || slot == Standby
+	if failed {
+		u.state = unopenedFailed
+	}
+}
+
+// abortRead fails the transaction if a read is running, because the core itself ends a read only after an error.
+func (u *unopenedTx) abortRead() {
+	if u.state == unopenedReading {
+		u.state = unopenedFailed
+	}
+}
+
+// forget drops the transaction.
+func (u *unopenedTx) forget() { u.state = unopenedNone }
+
+// refusesLevel is called with each row of the statements that begin a transaction again on the primary. It reports whether
+// the row shows a level above READ COMMITTED (rule 5). The client's retry then does not read alone.
+func (x *exchange) refusesLevel(row []byte) bool {
+	if !bytes.HasSuffix(row, []byte("repeatable read")) && !bytes.HasSuffix(row, []byte("serializable")) {
+		return false
+	}
+	x.env.NotePrimaryOnly(x.cold.unopened.first)
+	return true
+}
