@@ -16,6 +16,7 @@ if [ -d /run/systemd/system ]; then
 		if systemctl is-active --quiet pgproxy-disk.service; then
 			echo "    sudo systemctl restart pgproxy-disk"
 		fi
+		echo "pgproxy: if that version is older than 1.5.0, follow /usr/share/doc/pgproxy/docs/old-releases.md instead"
 	elif [ -e /etc/pgproxy/pgproxy.yaml ]; then
 		# A removal stops the services. With rpm, and with the deb of 1.0.0, it also disables them.
 		if systemctl is-enabled --quiet pgproxy.service; then

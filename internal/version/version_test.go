@@ -53,21 +53,20 @@ func TestReadmeNamesVersion(t *testing.T) {
 }
 
 // TestChangelogSections checks that each release has a number and a row in the manual's table, and that its section
-// begins with the steps for an upgrade. The oldest release has no such steps.
+// begins with the steps for an upgrade.
 func TestChangelogSections(t *testing.T) {
 	changelog, err1 := os.ReadFile("../../CHANGELOG.md")
 	manual, err2 := os.ReadFile("../../docs/upgrades.md")
-	old, err3 := os.ReadFile("../../docs/old-releases.md")
-	if err := errors.Join(err1, err2, err3); err != nil {
+	if err := errors.Join(err1, err2); err != nil {
 		t.Fatal(err)
 	}
 	const first = "### What you must do"
 	sections := regexp.MustCompile(`(?m)^## (.*)\n+(.*)`).FindAllStringSubmatch(string(changelog), -1)
-	for i, s := range sections {
-		if row := "| [" + s[1] + "]("; !strings.Contains(string(manual)+string(old), row) {
+	for _, s := range sections {
+		if row := "| [" + s[1] + "]("; !strings.Contains(string(manual), row) {
 			t.Errorf("the table of releases in docs/upgrades.md lacks %s, want a row that begins with %q", s[1], row)
 		}
-		if i < len(sections)-1 && s[2] != first {
+		if s[2] != first {
 			t.Errorf("the section %s of CHANGELOG.md begins with %q, want %q", s[1], s[2], first)
 		}
 	}
