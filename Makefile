@@ -35,7 +35,7 @@ RESUME  = $(if $(AGAIN)$(SEED),,-resume)
 # TRIED lists the tests that missed a time limit and passed when they were repeated.
 TRIED   = if [ -s bin/second-try ]; then echo "these tests passed only at the second try and should be fixed:"; cat bin/second-try; fi
 
-.PHONY: all help build package release demo check lint bench chaos stress soak docs fuzz clean runner suites cover parts release-parts \
+.PHONY: all help build package release demo check lint bench chaos stress mutations soak docs fuzz clean runner suites cover parts release-parts \
 	test test-short test-ci test-changed test-all test-release test-loops test-parser test-epoll test-tuned test-versions test-packages \
 	lint-aside ci-downloads ci-computing
 
@@ -150,6 +150,11 @@ soak: part-soak ## run 200 clients for ten minutes while passwords, tables and r
 # STRESS passes flags (STRESS=-h lists them), such as STRESS='-base HEAD~3 -count 100'.
 stress: build ## repeat the tests that were added or edited since main, under CPU load
 	$(TESTENV) go run ./test/stress $(STRESS)
+
+# SEED=7 repeats a draw. BASE=COMMIT takes all conditions on changed lines instead. MUTATIONS passes flags, and then files or
+# packages, such as MUTATIONS='-count 500' or MUTATIONS=internal/cluster.
+mutations: ## disable conditions of the safety decisions one at a time, and list those that no test notices
+	$(COMPILE) go run ./test/mutations $(SEED:%=-seed %) $(if $(filter command,$(origin BASE)),-base '$(BASE)') $(MUTATIONS)
 
 # VERSIONS='/opt/pg17/bin /opt/pg18/bin' overrides the list. It needs root.
 # scripts/postgres-version.sh 18 bin/postgresql-18 unpacks another version without installing it.

@@ -72,7 +72,7 @@ names:
   session_simulations: ^TestFeeds$|^Test(Pooled|Unopened|UntilWrite)Simulation$
   # In these tests, sessions share connections, or wake or end each other.
   loop_tests: ^Test(SessionsUseSeveralLoops|SessionsMove|SessionsWithTLS|CancelStorm|CancelOfWhatWaits|CutBytes|ListenersShareAConnection|LeaseOfAPipeline|WaitingTakesNoGoroutine|Drain|Pause|Suspension)$
-  rig_tests: internal/testing/... test/failover/scenario test/failover/internal/... test/secondtry test/stress
+  rig_tests: internal/testing/... test/failover/scenario test/failover/internal/... test/secondtry test/stress test/mutations
   two_hosts: TwoHosts|Takeover|PrimaryContinues|^TestFence
   maintenance: ^TestShared|^TestConfig|^TestHost|^TestInvalidRule|^TestWitnessJoins|^TestRestart|^TestStopServes|^TestOperatingSystem
 
@@ -791,6 +791,13 @@ suites:
     takes: 21m
     steps:
       - shell: scripts/fuzz.sh 1m
+
+  - name: mutations
+    about: whether the tests of the safety decisions notice the absence of 100 drawn conditions
+    stage: search
+    takes: 2m
+    steps:
+      - shell: go run ./test/mutations -seed $RUN_SEED
 
   - name: soak
     about: 200 clients for ten minutes, while passwords, tables and roles change

@@ -1,0 +1,9 @@
+# Conditions that have no effect but must stay, such as those of cluster.Apply, which also judges the entries of old Raft
+# logs. Elsewhere, delete such a condition instead. Copy the function, the operand and the condition from the output of
+# make mutations. An entry that matches no condition is an error, and so is one whose absence a test notices.
+#
+# - package: internal/cluster
+#   function: State.example
+#   operand: 'b != nil'
+#   condition: 'b != nil && b.Name == s.Primary'
+#   argument: Why no state and no command can make the operand decide.
