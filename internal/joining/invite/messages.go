@@ -31,7 +31,8 @@ type Host struct {
 	Key     string `json:"key,omitempty"`
 	Address string `json:"address,omitempty"` // host:port of the host's watchdog; only Admit requires it
 	Witness bool   `json:"witness,omitempty"`
-	// KeepsHBABlock is true if the host's release maintains pgproxy's block in pg_hba.conf.
+	// KeepsHBABlock says that the host maintains pgproxy's block in pg_hba.conf. Every host must set it, because a
+	// member of release 1.5.0 otherwise refuses the host.
 	KeepsHBABlock bool `json:"keeps_hba_block,omitempty"`
 	// Dial lists addresses of the host to which the member should try to connect, instead of describing its servers.
 	Dial []string `json:"dial,omitempty"`
@@ -77,7 +78,6 @@ type Preview struct {
 	Resumed  bool      `json:"resumed,omitempty"`  // this host has already claimed the token
 	Replaces bool      `json:"replaces,omitempty"` // a member with the host's name exists, and is not running
 
-	// Earlier releases do not send the remaining fields.
 	MemberAddresses []string `json:"member_addresses,omitempty"` // all addresses of Member, in its order of preference
 	ClientVIPs      []string `json:"client_vips,omitempty"`      // those of Member's virtual IPs at which clients reach pgproxy
 	OSUser          string   `json:"os_user,omitempty"`          // operating system user that Member runs as

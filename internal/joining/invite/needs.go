@@ -17,7 +17,7 @@ type Needs struct {
 	Feedback    bool              `json:"feedback,omitempty"`    // hot_standby_feedback is on
 	// Extensions has the names of the control file and the libraries of each installed extension.
 	Extensions map[string][]string `json:"extensions,omitempty"`
-	// Collations has the collations that are in use and have a version. A member of release 1.1.0 sends none.
+	// Collations has the collations that are in use and have a version.
 	Collations []Collation `json:"collations,omitempty"`
 }
 

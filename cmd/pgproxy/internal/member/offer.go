@@ -60,9 +60,6 @@ func (m *member) offer(ctx context.Context, h invite.Host, o *invite.Offer) erro
 	if i := slices.IndexFunc(o.Postgres.Files, func(f invite.File) bool { return f.Path == o.Postgres.HBAFile }); i >= 0 {
 		describeRules(o.Postgres.Files[i], &o.Preview)
 	}
-	if o.HBABlock && !h.KeepsHBABlock {
-		return errors.New("the joining host has an earlier release of pgproxy, which would not keep the members in pg_hba.conf current: upgrade it first")
-	}
 	return nil
 }
 

@@ -71,12 +71,8 @@ func (n *newcomer) findAddresses(given, dialed string, p *invite.Preview, source
 	if err != nil {
 		return err
 	}
-	addresses := p.MemberAddresses
-	if i := slices.IndexFunc(p.Members, func(m invite.Member) bool { return m.Name == p.Member }); i >= 0 && addresses == nil {
-		addresses = []string{p.Members[i].Address} // An earlier release sends only the first one.
-	}
 	n.members = nil
-	for _, address := range addresses {
+	for _, address := range p.MemberAddresses {
 		own := n.neighborOf(address)
 		if hostOf(address) == hostOf(theirs.Address) {
 			own = n.address

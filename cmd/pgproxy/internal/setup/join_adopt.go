@@ -62,8 +62,6 @@ func (j *joining) inspectStandby(ctx context.Context, p *invite.Preview) (*adopt
 		return nil, refuse("it belongs to another cluster: its system identifier is %d, and not %d", uint64(found.SystemID), p.SystemID)
 	case !found.Standby || !found.Streams:
 		return nil, refuse("it does not stream")
-	case p.MemberAddresses == nil:
-		return nil, refuse("%s runs an earlier release of pgproxy, which cannot confirm that; upgrade it", p.Member)
 	case !slices.ContainsFunc(p.Needs.Standbys, isOurs):
 		return nil, refuse("pg_stat_replication on the primary shows no standby with an address of this host")
 	case !leadsToPrimary(ctx, found.SenderHost, p):

@@ -42,9 +42,7 @@ func checkPorts(servers, clients []string, ask func([]string) (*invite.Preview, 
 		return nil, err
 	}
 	for i, address := range all {
-		switch failure, tried := p.Dialed[address]; {
-		case !tried:
-			return []string{"This host's firewall was not checked, because " + p.Member + " runs a release before 1.3.0."}, nil
+		switch failure := p.Dialed[address]; {
 		case failure == "":
 		case strings.Contains(failure, exhaustion.PortsText): // The member sends its error only as text.
 			return nil, fmt.Errorf("%s cannot open a connection, because it has no free port; %s", p.Member, exhaustion.PortsAdvice(p.Member))

@@ -26,7 +26,6 @@ func TestCheckPorts(t *testing.T) {
 		"[] h1 cannot connect to PostgreSQL's port":                   func(m map[string]string) { m[server] = "timeout" },
 		"[WARNING: h1 cannot connect to the client port " + client:    func(m map[string]string) { m[client] = "timeout" },
 		"[] h1 cannot open a connection, because it has no free port": func(m map[string]string) { m[server] = noPorts },
-		"[This host's firewall was not checked":                       func(m map[string]string) { clear(m) },
 	} {
 		got := fmt.Sprint(checkPorts([]string{server}, []string{client}, func(all []string) (*invite.Preview, error) {
 			p := &invite.Preview{Member: "h1", Dialed: invite.Dial(t.Context(), all)}

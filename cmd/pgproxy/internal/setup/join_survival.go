@@ -66,7 +66,7 @@ func survival(p *invite.Preview, name string, witness bool) string {
 	}
 	const third = " Add a third host or a witness to survive the loss of any host."
 	switch {
-	case p.FailoverMode != "managed" || p.TwoHosts == "": // An earlier release does not send the value.
+	case p.FailoverMode != "managed":
 		return ""
 	case p.Needs.SyncNames != "":
 		return "The primary has its own synchronous_standby_names, so commits wait while a standby that it requires is lost.\n" +

@@ -75,23 +75,20 @@ func TestJoinConfiguration(t *testing.T) {
 
 func TestFindAddresses(t *testing.T) {
 	for _, tc := range []struct {
-		own, given       string
-		witness, earlier bool
-		want             string
+		own, given string
+		witness    bool
+		want       string
 	}{
 		{own: "10.77.0.12 10.78.0.12 10.79.0.12", want: "10.77.0.12 [10.79.0.12 10.77.0.12] 10.78.0.12"},
 		{own: "10.77.0.12 10.78.0.12", want: "10.77.0.12 [10.77.0.12] 10.78.0.12"},
 		{own: "10.77.0.12 10.77.0.22 10.78.0.12", given: "10.77.0.22", want: "10.77.0.22 [10.77.0.22 10.77.0.12] 10.78.0.12"},
-		{own: "10.77.0.12 10.79.0.12", earlier: true, want: "10.77.0.12 [10.79.0.12] invalid IP"},
 		{own: "10.77.0.13", witness: true, want: "10.77.0.13 [10.77.0.13] invalid IP"},
 		{own: "10.77.0.12", want: "network for replication"},
 		{own: "10.77.0.12", given: "10.77.0.9", want: "not an IP address of this host"},
 	} {
 		p := &invite.Preview{
-			Member: "h1", Members: []invite.Member{{Name: "h1", Address: "10.79.0.11:9000"}}, Backends: []invite.Backend{{Name: "h1", Agent: "h1", Address: "10.77.0.11:5432"}},
-		}
-		if !tc.earlier {
-			p.MemberAddresses, p.Backends[0].ReplicationAddress = []string{"10.79.0.11:9000", "10.77.0.11:9000"}, "10.78.0.11:5432"
+			Member: "h1", MemberAddresses: []string{"10.79.0.11:9000", "10.77.0.11:9000"},
+			Backends: []invite.Backend{{Name: "h1", Agent: "h1", Address: "10.77.0.11:5432", ReplicationAddress: "10.78.0.11:5432"}},
 		}
 		n := newcomer{witness: tc.witness}
 		for address := range strings.FieldsSeq(tc.own) {
