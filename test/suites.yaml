@@ -45,7 +45,7 @@ names:
     internal/postgres/claim internal/postgres/keepalive internal/postgres/libpq internal/postgres/pgconf
     internal/postgres/pgdata internal/postgres/pgproc internal/postgres/pgwal
   disk: failover/drbd internal/cluster/diskowner
-  setup: cmd/pgproxy/internal/setup internal/joining/founding internal/joining/invite internal/postgres/hbablock
+  setup: cmd/pgproxy/internal/setup/... internal/joining/founding internal/joining/invite internal/postgres/hbablock
   operator: >-
     cmd/pgproxy cmd/pgproxy-pcp configs pcp/... internal/cluster/diagnosis internal/cluster/public internal/hook
     internal/host/secretfile
@@ -57,7 +57,7 @@ names:
   packaging: >-
     packaging/... -packaging/site/... systemd/... scripts/package.sh scripts/clean-debian.sh tools/package/... tools/image
   major: >-
-    internal/postgres/pgupgrade cmd/pgproxy/internal/setup/upgrade... failover/agent/upgrade... pcp/upgrade...
+    internal/postgres/pgupgrade cmd/pgproxy/internal/setup/upgrade failover/agent/upgrade... pcp/upgrade...
     cmd/pgproxy/upgrade.go cmd/pgproxy/internal/member/upgrade.go failover/decide_upgrade.go
     failover/agent/plan/upgrade.go internal/cluster/upgrade.go pcp/cli/upgrade.go scripts/upgrade-versions.sh
   programs: >-
@@ -362,9 +362,9 @@ suites:
     stage: release
     takes: 3m
     needs: deps-failover deps-restore postgresql-13 postgresql-14 postgresql-16 postgresql-17 postgresql-18 postgresql-19
-    folders: internal/postgres/pgwal internal/postgres/pgproc cmd/pgproxy/internal/setup/restore...
+    folders: internal/postgres/pgwal internal/postgres/pgproc cmd/pgproxy/internal/setup/restore
     steps:
-      - test: cmd/pgproxy/internal/setup
+      - test: cmd/pgproxy/internal/setup/restore
         run: ^TestDrawnRestores$
         with: [memory]
         flags: -restores 36 -postgres "$(printf '%s\n' "$PWD"/bin/postgresql-1[346789]/bin | paste -sd,)"

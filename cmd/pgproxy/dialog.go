@@ -6,11 +6,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
 )
 
 // withDialog gives cmd the flags of d and --output, connects d to the command's streams, and returns cmd.
-func withDialog(cmd *cobra.Command, d *setup.Dialog) *cobra.Command {
+func withDialog(cmd *cobra.Command, d *dialog.Dialog) *cobra.Command {
 	d.AddFlags(cmd.Flags())
 	format := cmd.Flags().StringP("output", "o", "text", "output format: text, or json for one line with the result, and the text on standard error")
 	run := cmd.RunE

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
 )
 
 func newInitCommand() *cobra.Command {
@@ -79,7 +80,7 @@ func completeInit(c *setup.Init) {
 }
 
 // runUpdate runs pgproxy init --update, which takes everything else from pgproxy.yaml.
-func runUpdate(cmd *cobra.Command, dialog *setup.Dialog) (err error) {
+func runUpdate(cmd *cobra.Command, d *dialog.Dialog) (err error) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		if !slices.Contains([]string{"update", "yes", "dry-run", "output"}, f.Name) {
 			err = usageError{fmt.Errorf("--%s cannot be combined with --update", f.Name)}
@@ -88,5 +89,5 @@ func runUpdate(cmd *cobra.Command, dialog *setup.Dialog) (err error) {
 	if err != nil {
 		return err
 	}
-	return (&setup.Update{Dialog: dialog}).Run(cmd.Context())
+	return (&setup.Update{Dialog: d}).Run(cmd.Context())
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/leave"
 )
 
 func newJoinCommand() *cobra.Command {
@@ -103,7 +104,7 @@ func checkJoinFlags(c *setup.Join, given func(flag string) bool) error {
 }
 
 func newLeaveCommand() *cobra.Command {
-	var c setup.Leave
+	var c leave.Command
 	cmd := &cobra.Command{
 		Use:   "leave",
 		Short: "Remove this host from its cluster",

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/restore"
 )
 
 func newRestoreCommand() *cobra.Command {
@@ -24,7 +24,7 @@ pgproxy keeps running on all hosts. You can repeat each command after an interru
 			return usageError{errors.New("give one of begin, try, accept, cancel and finish; see pgproxy restore --help")}
 		},
 	}
-	var r setup.Restore
+	var r restore.Command
 	add := func(name string, step func(context.Context) error, short, long string) *cobra.Command {
 		sub := &cobra.Command{Use: name, Short: short, Long: long, Args: noArgs, RunE: func(cmd *cobra.Command, _ []string) error {
 			r.Stdin, r.Stdout = cmd.InOrStdin(), cmd.OutOrStdout()

@@ -12,7 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
 )
 
 func newServerCommand() *cobra.Command {
@@ -31,7 +32,7 @@ PGDG's or Red Hat's packages, or your own build. Run them as root. They work whi
 		Long: `Print the server's paths, unit and users as shell variables. A variable is empty if the server has no
 such thing, or if it is unknown.`,
 		Example: `  eval "$(sudo pgproxy server layout)"`,
-	}, func(ctx context.Context, cmd *cobra.Command, s setup.LocalServer) error {
+	}, func(ctx context.Context, cmd *cobra.Command, s host.LocalServer) error {
 		_, err := fmt.Fprint(cmd.OutOrStdout(), s.Variables(ctx))
 		return err
 	}), onServer(&cobra.Command{
@@ -44,27 +45,27 @@ start pgproxy instead.
 A restored backup with recovery.signal first gets the shared settings. It follows the cluster's
 timeline, unless recovery_target_timeline has another value than "latest". The command waits until
 that recovery ends or pauses, and prints the time of the last replayed commit.`,
-	}, func(ctx context.Context, cmd *cobra.Command, s setup.LocalServer) error {
+	}, func(ctx context.Context, cmd *cobra.Command, s host.LocalServer) error {
 		return s.Start(ctx, cmd.OutOrStdout())
 	}), onServer(&cobra.Command{
 		Use:   "stop",
 		Short: "Stop the server",
 		Long: `Stop the server in fast mode, whether systemd or pgproxy has started it. If it is the primary and
 pgproxy is running, a failover follows.`,
-	}, func(ctx context.Context, _ *cobra.Command, s setup.LocalServer) error {
+	}, func(ctx context.Context, _ *cobra.Command, s host.LocalServer) error {
 		return s.Stop(ctx)
 	}), newPsqlCommand())
 	return cmd
 }
 
 // onServer makes cmd call run with the local server. The command takes no arguments.
-func onServer(cmd *cobra.Command, run func(context.Context, *cobra.Command, setup.LocalServer) error) *cobra.Command {
+func onServer(cmd *cobra.Command, run func(context.Context, *cobra.Command, host.LocalServer) error) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 0 {
 			return usageError{fmt.Errorf("%s takes no arguments, and acts only on this host", cmd.CommandPath())}
 		}
-		ctx := (&setup.Dialog{Stdout: cmd.ErrOrStderr()}).ReportingWaits(cmd.Context())
-		s, err := setup.FindLocalServer(ctx)
+		ctx := (&dialog.Dialog{Stdout: cmd.ErrOrStderr()}).ReportingWaits(cmd.Context())
+		s, err := host.FindLocalServer(ctx)
 		if err != nil {
 			return err
 		}
@@ -86,7 +87,7 @@ as -c and -v, go to psql, and the exit status is that of psql.`,
 			if slices.Equal(args, []string{"--help"}) {
 				return cmd.Help()
 			}
-			s, err := setup.FindLocalServer(cmd.Context())
+			s, err := host.FindLocalServer(cmd.Context())
 			if err != nil {
 				return err
 			}

@@ -7,12 +7,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/upgrade"
 )
 
 // upgradeHostCommands returns the subcommands of pgproxy upgrade. Unlike that command, they change the local host.
 func upgradeHostCommands() []*cobra.Command {
-	var p setup.PrepareUpgrade
+	var p upgrade.Prepare
 	prepare := &cobra.Command{
 		Use:   "prepare VERSION",
 		Short: "Prepare this host for a major upgrade of PostgreSQL",
@@ -49,7 +49,7 @@ the command that makes your backup tool accept the new version with --before-arc
 	flags.StringVar(&p.BinDirectory, "bin-directory", "", "directory of the new version's programs, if their path differs from the old one in more than the version")
 	p.AddFlags(flags)
 
-	var f setup.FinishUpgrade
+	var f upgrade.Finish
 	finish := &cobra.Command{
 		Use:   "finish",
 		Short: "Remove what a major upgrade has left on this host",

@@ -124,6 +124,16 @@ var imports = map[string]struct {
 	"bench":               {[]string{"internal/testing/await", "internal/testing/pgtest", "internal/testing/suitelock", "proxy/auth", "test/document"}, "the benchmark runs pgproxy as a binary, as users do; only its own clients use proxy/auth, to log in"},
 	"test":                {[]string{"..."}, "end-to-end tests may import any package"},
 
+	// The commands that change a host, and their layers. No rule admits a command, so none can import another.
+	"cmd/pgproxy/internal/setup":           {append([]string{"cmd/pgproxy/internal/member", "failover", "failover/agent", "internal/cluster", "internal/cluster/readiness", "internal/joining/founding", "internal/joining/identity", "pcp/cli", "proxy/admission", "proxy/auth", "watchdog", "watchdog/vip"}, belowCommands...), commandsApart},
+	"cmd/pgproxy/internal/setup/leave":     {append([]string{"failover", "failover/agent", "internal/cluster/readiness", "internal/joining/founding"}, belowCommands...), commandsApart},
+	"cmd/pgproxy/internal/setup/restore":   {append([]string{"failover/agent", "internal/cluster", "proxy"}, belowCommands...), commandsApart},
+	"cmd/pgproxy/internal/setup/upgrade":   {append([]string{"internal/postgres/pgupgrade"}, belowCommands...), commandsApart},
+	"cmd/pgproxy/internal/setup/host":      {[]string{setup + "dialog", setup + "hostfs", "cmd/pgproxy/internal/member", "configs", "failover", "failover/agent", "internal/cluster", "internal/cluster/readiness", "internal/postgres/pgupgrade", "pcp", "proxy"}, "the description of a host must not depend on the commands that change it"},
+	"cmd/pgproxy/internal/setup/dialog":    {nil, "it shows and runs any plan, and knows nothing about clusters or servers"},
+	"cmd/pgproxy/internal/setup/hostfs":    {nil, "whose rights apply to a path must follow from the file system alone"},
+	"cmd/pgproxy/internal/setup/setuptest": {[]string{setup + "hostfs"}, "the tests of package host use it"},
+
 	"internal/testing/clusterstatus": {nil, "it reads only the output of the command, as users do"},
 }
 
@@ -138,6 +148,14 @@ var belowKeepers = []string{
 
 const keepersApart = "a keeper gets what it needs from the agent or from another keeper through its Deps"
 
+// setup is the prefix of the packages below cmd/pgproxy/internal/setup.
+const setup = "cmd/pgproxy/internal/setup/"
+
+// belowCommands lists what every command that changes a host may import.
+var belowCommands = []string{setup + "dialog", setup + "host", setup + "hostfs", "configs", "pcp"}
+
+const commandsApart = "the commands that change a host share code only through the packages host, hostfs and dialog"
+
 // shared lists small single-purpose packages that any package may import. They import no other package of the
 // module unless the imports table allows it.
 var shared = []string{
@@ -148,7 +166,7 @@ var shared = []string{
 // testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link
 // them. Test rigs are in internal/testing, and a helper that builds input for one package is next to that
 // package.
-var testOnly = []string{agent + "fakeproc", "internal/cluster/clustertest", "internal/host/exhaustion/exhaustiontest", "internal/testing/...", "lb/lbtest"}
+var testOnly = []string{agent + "fakeproc", setup + "setuptest", "internal/cluster/clustertest", "internal/host/exhaustion/exhaustiontest", "internal/testing/...", "lb/lbtest"}
 
 // laboratory is the only binary in cmd that does not run on database hosts.
 const laboratory = "cmd/pgproxy-demo"
@@ -305,7 +323,7 @@ func TestProductLinksNoTests(t *testing.T) {
 			continue
 		}
 		files[s.dir] = append(files[s.dir], s)
-		if strings.HasPrefix(s.dir, "cmd/") && s.dir != laboratory && !slices.Contains(reached, s.dir) {
+		if strings.HasPrefix(s.dir, "cmd/") && s.dir != laboratory && !slices.Contains(testOnly, s.dir) && !slices.Contains(reached, s.dir) {
 			reached = append(reached, s.dir)
 		}
 	}

@@ -18,7 +18,8 @@ const module = "github.com/pgproxy/pgproxy/"
 
 // support matches the packages that serve tests and releases. All others are the product.
 const support patterns = "test/... internal/testing/... internal/archtest bench tools/... lb/lbtest lb/pgquerytest " +
-	"internal/cluster/clustertest internal/host/exhaustion/exhaustiontest failover/agent/internal/fakeproc"
+	"internal/cluster/clustertest internal/host/exhaustion/exhaustiontest failover/agent/internal/fakeproc " +
+	"cmd/pgproxy/internal/setup/setuptest"
 
 // A tree describes the working tree, including the files that are not committed yet.
 type tree struct {

@@ -11,6 +11,9 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/postgres/hbablock"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -18,7 +21,7 @@ import (
 
 // An access describes who may log in to a server, and carries that over to pgproxy.
 type access struct {
-	server *Server
+	server *host.Server
 	found  serverState
 	cfg    *configs.Config // pgproxy's configuration, without the keys that addKeys derives
 
@@ -30,7 +33,7 @@ type access struct {
 }
 
 // inspectAccess reads the server's rules as they were before any run of pgproxy init.
-func inspectAccess(s *Server, found serverState, cfg *configs.Config) (*access, error) {
+func inspectAccess(s *host.Server, found serverState, cfg *configs.Config) (*access, error) {
 	a := &access{server: s, found: found, cfg: cfg, file: found.Settings["hba_file"]}
 	if err := s.Owner.As(a.read); err != nil {
 		return nil, fmt.Errorf("read the rules in %s: %w", a.file, err)
@@ -88,26 +91,26 @@ func (a *access) addKeys(file mapping) mapping {
 	if a.cfg.Listen.TLS.ClientCAFile == "" && slices.ContainsFunc(carried, func(r carriedRule) bool { return len(r.to.Options) > 0 }) {
 		file = file.with("listen.tls.client_ca_file", a.tlsFile("ssl_ca_file"))
 	}
-	return file.with("auth.hba_file", ClientRulesFile)
+	return file.with("auth.hba_file", host.ClientRulesFile)
 }
 
 // clientStep returns the step that writes pgproxy's client rules. Its details say who can log in through pgproxy.
-func (a *access) clientStep() (Step, error) {
+func (a *access) clientStep() (dialog.Step, error) {
 	port := "through pgproxy (" + a.cfg.Listen.Address + ")"
 	nothing := func(context.Context) error { return nil }
 	switch {
 	case a.cfg.Auth.HBAFile != "":
-		return Step{Title: "Admit clients " + port + " by your rules in " + a.cfg.Auth.HBAFile, Do: nothing, Details: append([]string{
+		return dialog.Step{Title: "Admit clients " + port + " by your rules in " + a.cfg.Auth.HBAFile, Do: nothing, Details: append([]string{
 			"the rules in " + a.file + " do not apply to these clients",
 		}, a.tlsNotes()...)}, nil
 	case !a.derivesRules():
-		return Step{Title: "Admit clients " + port + " by the built-in rules", Do: nothing, Details: slices.Concat([]string{
+		return dialog.Step{Title: "Admit clients " + port + " by the built-in rules", Do: nothing, Details: slices.Concat([]string{
 			a.file + " is the package's default, which admits no other host",
 			"every role with a password will be able to log in to every database from ANY ADDRESS that reaches pgproxy",
 			"superusers and roles with REPLICATION are admitted only from 127.0.0.0/8; to restrict the others, set auth.hba_file",
 		}, md5Note(a.found.MD5Roles), a.tlsNotes())}, nil
-	case exists(ClientRulesFile) && !strings.HasPrefix(readText(ClientRulesFile), clientRulesHeader):
-		return Step{}, fmt.Errorf("%s exists, and pgproxy init did not write it; move it away, or name it as auth.hba_file", ClientRulesFile)
+	case hostfs.Exists(host.ClientRulesFile) && !strings.HasPrefix(hostfs.ReadText(host.ClientRulesFile), clientRulesHeader):
+		return dialog.Step{}, fmt.Errorf("%s exists, and pgproxy init did not write it; move it away, or name it as auth.hba_file", host.ClientRulesFile)
 	}
 	text, carried := a.derive()
 	details := []string{"first reject pgproxy's two roles and physical replication, then apply the rules of " + a.file + ":"}
@@ -123,15 +126,15 @@ func (a *access) clientStep() (Step, error) {
 	if !slices.ContainsFunc(carried, func(r carriedRule) bool { return admitsOtherHosts(r.to) }) {
 		details = append(details, "WARNING: these rules admit no client on another host")
 	}
-	details = append(details, "from now on, edit the rules for pgproxy's clients in "+ClientRulesFile+" on every host; pg_hba.conf applies only to direct connections",
+	details = append(details, "from now on, edit the rules for pgproxy's clients in "+host.ClientRulesFile+" on every host; pg_hba.conf applies only to direct connections",
 		"rules from pgproxy config set client_rules=@FILE apply on all hosts, and override that file")
-	return Step{
-		Title: "Admit clients " + port + " by the server's rules, written to " + ClientRulesFile, Details: append(details, a.tlsNotes()...),
+	return dialog.Step{
+		Title: "Admit clients " + port + " by the server's rules, written to " + host.ClientRulesFile, Details: append(details, a.tlsNotes()...),
 		Do: func(context.Context) error {
-			if err := errors.Join(a.checkUnchanged(), os.MkdirAll(ConfigDirectory, 0o755)); err != nil {
+			if err := errors.Join(a.checkUnchanged(), os.MkdirAll(host.ConfigDirectory, 0o755)); err != nil {
 				return err
 			}
-			return WriteFile(ClientRulesFile, []byte(text), Owner{GID: a.server.Owner.GID}, 0o640)
+			return hostfs.WriteFile(host.ClientRulesFile, []byte(text), hostfs.Owner{GID: a.server.Owner.GID}, 0o640)
 		},
 	}, nil
 }
@@ -146,7 +149,7 @@ func md5Note(roles []string) []string {
 
 // checkUnchanged returns an error if the plan no longer describes the server's file.
 func (a *access) checkUnchanged() error {
-	if a.server.Owner.readText(a.file) != a.text {
+	if a.server.Owner.ReadText(a.file) != a.text {
 		return fmt.Errorf("%s has changed since the plan was made", a.file)
 	}
 	return nil
@@ -188,9 +191,9 @@ func (a *access) firstBlock(networks []netip.Prefix) string {
 const membersNote = "a program on a member's host can then log in to the server directly as any role, and always needs that role's password"
 
 // blockStep returns the step that puts a block at the top of the server's file, in place of any lines of an earlier run.
-func (a *access) blockStep(ctx context.Context, block string) (Step, error) {
+func (a *access) blockStep(ctx context.Context, block string) (dialog.Step, error) {
 	if err := checkEditable(ctx, a.server, a.file); err != nil {
-		return Step{}, err
+		return dialog.Step{}, err
 	}
 	var details []string
 	for line := range strings.Lines(block) {
@@ -200,14 +203,14 @@ func (a *access) blockStep(ctx context.Context, block string) (Step, error) {
 	}
 	details = append(details, "each member's addresses get a line like the one marked \"member\", so that pgproxy can log in for its clients",
 		membersNote)
-	return Step{
+	return dialog.Step{
 		Title:   "Admit the hosts of the cluster at the top of " + a.file,
 		Details: slices.Concat(details, a.exposureNotes()),
 		Do: func(ctx context.Context) error {
 			if err := a.checkUnchanged(); err != nil {
 				return err
 			}
-			if err := a.server.Owner.editFile(a.file, func(string) string { return block + a.own }); err != nil {
+			if err := a.server.Owner.EditFile(a.file, func(string) string { return block + a.own }); err != nil {
 				return err
 			}
 			_, err := a.server.SQL(ctx, "postgres", "SELECT pg_reload_conf()")
@@ -217,8 +220,8 @@ func (a *access) blockStep(ctx context.Context, block string) (Step, error) {
 }
 
 // checkEditable returns an error if the agent could not replace the server's HBA file.
-func checkEditable(ctx context.Context, s *Server, file string) error {
-	if dir := filepath.Dir(resolved(file)); exists(dir) && !s.Owner.canWrite(ctx, dir) {
+func checkEditable(ctx context.Context, s *host.Server, file string) error {
+	if dir := filepath.Dir(hostfs.Resolved(file)); hostfs.Exists(dir) && !s.Owner.CanWrite(ctx, dir) {
 		return fmt.Errorf("pgproxy keeps the members' addresses in %s current, so the user %s must be able to write to %s", file, s.User, dir)
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/internal/host/certfile"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 	"github.com/pgproxy/pgproxy/proxy/admission"
@@ -50,7 +51,7 @@ func (a *access) tlsNotes() (notes []string) {
 }
 
 // uncoveredNotes returns a line for the plan for each virtual IP that a certificate does not name.
-func uncoveredNotes(reader Owner, path string, vips []string) (notes []string) {
+func uncoveredNotes(reader hostfs.Owner, path string, vips []string) (notes []string) {
 	var data []byte
 	_ = reader.As(func() (err error) { // The check of the configuration reports a file that cannot be used.
 		data, err = certfile.ReadPEM(path)

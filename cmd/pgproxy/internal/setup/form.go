@@ -14,6 +14,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/joining/founding"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -44,18 +47,18 @@ type forming struct {
 // Run makes this host a member of the cluster of the listed hosts, or continues an interrupted attempt.
 func (c *Form) Run(ctx context.Context) error {
 	ctx = c.ReportingWaits(ctx)
-	unlock, err := Lock()
+	unlock, err := host.Lock()
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	if exists(leavingFile) {
-		return errLeaving
+	if hostfs.Exists(host.LeavingFile) {
+		return host.ErrLeaving
 	}
-	if exists(ConfigFile) && !exists(founding.PromiseFile) {
-		cfg, err := readOwnConfig(ConfigFile)
+	if hostfs.Exists(host.ConfigFile) && !hostfs.Exists(founding.PromiseFile) {
+		cfg, err := host.ReadConfig(host.ConfigFile)
 		if err == nil {
-			c.conclude("%s is already a member. Nothing was changed.\n", cfg.Name)
+			c.Conclude("%s is already a member. Nothing was changed.\n", cfg.Name)
 		}
 		return err
 	}
@@ -63,26 +66,26 @@ func (c *Form) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if !c.DryRun && !c.Yes && !isTerminal(c.Stdin) {
-		return errNoTerminal
+	if err := c.CheckTerminal(); err != nil {
+		return err
 	}
 	defer f.peers.withdraw()
 	if err := f.enter(ctx); err != nil || c.DryRun {
 		return err
 	}
 	if f.view.Own.Promise != (founding.Promise{}) { // A script must not continue with only a part of a new cluster.
-		if err := Await(ctx, c.Wait, f.checkComplete); err != nil {
+		if err := dialog.Await(ctx, c.Wait, f.checkComplete); err != nil {
 			return fmt.Errorf("this host is a member, but the cluster is %w", err)
 		}
 	}
 	c.Result.Changed = true
-	c.conclude("\n%s is a member of the cluster. To wait for all standbys, run: sudo pgproxy status --wait 10m\n", f.view.Own.Name)
+	c.Conclude("\n%s is a member of the cluster. To wait for all standbys, run: sudo pgproxy status --wait 10m\n", f.view.Own.Name)
 	return nil
 }
 
 // enter returns nil once Init or Join has succeeded.
 func (f *forming) enter(ctx context.Context) error {
-	written := readText(ConfigFile)
+	written := hostfs.ReadText(host.ConfigFile)
 	if strings.HasPrefix(written, initHeader) {
 		return f.found(ctx)
 	}
@@ -97,15 +100,15 @@ func (f *forming) enter(ctx context.Context) error {
 	case step.Action == founding.Join:
 		return f.join(ctx, step)
 	case f.DryRun:
-		wait := Step{Title: "Wait for the other hosts, and then run pgproxy init or join", Details: strings.Split(step.Why, "\n")}
-		return f.Dialog.Run(ctx, Plan{Heading: "This host has found no cluster that it can join. pgproxy form will:", Steps: []Step{wait}})
+		wait := dialog.Step{Title: "Wait for the other hosts, and then run pgproxy init or join", Details: strings.Split(step.Why, "\n")}
+		return f.Dialog.Run(ctx, dialog.Plan{Heading: "This host has found no cluster that it can join. pgproxy form will:", Steps: []dialog.Step{wait}})
 	}
 	return f.found(ctx)
 }
 
 // agree runs rounds until this host may found or join the cluster. A dry run ends after one round.
 func (f *forming) agree(ctx context.Context) (founding.Step, error) {
-	began, unblocked, w := time.Now(), time.Now(), newWaiter(ctx)
+	began, unblocked, w := time.Now(), time.Now(), dialog.NewWaiter(ctx)
 	for {
 		f.view.Seen, f.view.NewID = f.peers.ask(ctx, f.view), rand.Text()
 		step := founding.Next(f.view)
@@ -127,7 +130,7 @@ func (f *forming) agree(ctx context.Context) (founding.Step, error) {
 		case time.Since(began) > f.Wait:
 			return step, fmt.Errorf("gave up after %v: %s", f.Wait, step.Why)
 		default:
-			w.because(errors.New(step.Why))
+			w.Because(errors.New(step.Why))
 		}
 		if step.Action == founding.Blocked || f.view.Joining {
 			f.peers.withdraw() // The members would try to reach their lost member here.
@@ -178,7 +181,7 @@ func (f *forming) found(ctx context.Context) error {
 	first.Address, first.Secret, first.Scripted = f.view.Own.Address, f.peers.secrets[0], true
 	err := first.run(ctx)
 	switch f.Result = first.Result; {
-	case f.DryRun || err != nil && exists(ConfigFile):
+	case f.DryRun || err != nil && hostfs.Exists(host.ConfigFile):
 		return err
 	case err != nil:
 		return f.fail(ctx, errors.Join(err, f.promise(ctx, founding.Promise{})))
@@ -213,14 +216,14 @@ func (f *forming) inspect(ctx context.Context) (changed bool, err error) {
 	if err := checkNoMember(); err != nil || slices.Contains(f.Witnesses, f.view.Own.Address) {
 		return false, err
 	}
-	s, err := FindServer(ctx, f.Server)
+	s, err := host.FindServer(ctx, f.Server)
 	if err != nil {
 		return false, fmt.Errorf("%w; list a host without a server with --witness", err)
 	}
-	if err := errors.Join(f.Server.checkManagers(ctx), s.checkPrograms()); err != nil {
+	if err := errors.Join(f.Server.CheckManagers(ctx), s.CheckPrograms()); err != nil {
 		return false, err
 	}
-	now := founding.Server{Major: s.Version, Standby: s.isStandby()}
+	now := founding.Server{Major: s.Version, Standby: s.IsStandby()}
 	if reason := signOfUse(ctx, s); reason != nil {
 		now.Data, _, _ = strings.Cut(reason.Error(), "\n")
 	}
@@ -232,7 +235,7 @@ func (f *forming) inspect(ctx context.Context) (changed bool, err error) {
 }
 
 // sourceOf returns the listed host from which a standby streams, or "".
-func (f *forming) sourceOf(ctx context.Context, s *Server) string {
+func (f *forming) sourceOf(ctx context.Context, s *host.Server) string {
 	awaitStreaming(ctx, s)
 	if found, err := inspectServer(ctx, s); err == nil && found.Streams {
 		for _, address := range resolveHost(ctx, found.SenderHost) {
@@ -246,7 +249,7 @@ func (f *forming) sourceOf(ctx context.Context, s *Server) string {
 
 // checkComplete returns nil if every listed host is a member.
 func (f *forming) checkComplete(ctx context.Context) error {
-	local, err := LocalMember()
+	local, err := host.LocalMember()
 	if err != nil {
 		return err
 	}
@@ -255,18 +258,18 @@ func (f *forming) checkComplete(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, host := range f.Hosts {
-		hasSeat := slices.ContainsFunc(status.Watchdog.Members, func(m pcp.Member) bool { return isMember(m) && hostOf(m.Address) == host })
-		hasServer := slices.ContainsFunc(status.Nodes, func(n pcp.Node) bool { return hostOf(n.Address) == host })
-		if !hasSeat || !hasServer && !slices.Contains(f.Witnesses, host) {
-			return errors.New(host + " has not joined yet\nSee the output of pgproxy form there")
+	for _, listed := range f.Hosts {
+		hasSeat := slices.ContainsFunc(status.Watchdog.Members, func(m pcp.Member) bool { return host.IsMember(m) && hostOf(m.Address) == listed })
+		hasServer := slices.ContainsFunc(status.Nodes, func(n pcp.Node) bool { return hostOf(n.Address) == listed })
+		if !hasSeat || !hasServer && !slices.Contains(f.Witnesses, listed) {
+			return errors.New(listed + " has not joined yet\nSee the output of pgproxy form there")
 		}
 	}
 	return nil
 }
 
 func loadPromise() (p founding.Promise, err error) {
-	data, err := callAs(controller(founding.PromiseFile), os.ReadFile, founding.PromiseFile)
+	data, err := hostfs.CallAs(hostfs.Controller(founding.PromiseFile), os.ReadFile, founding.PromiseFile)
 	if err == nil {
 		err = json.Unmarshal(data, &p)
 	}
@@ -278,15 +281,15 @@ func loadPromise() (p founding.Promise, err error) {
 
 func savePromise(p founding.Promise) error {
 	data, err := json.Marshal(p)
-	if err = errors.Join(err, os.MkdirAll(ConfigDirectory, 0o755)); err != nil {
+	if err = errors.Join(err, os.MkdirAll(host.ConfigDirectory, 0o755)); err != nil {
 		return err
 	}
-	return WriteFile(founding.PromiseFile, data, Owner{}, 0o600)
+	return hostfs.WriteFile(founding.PromiseFile, data, hostfs.Owner{}, 0o600)
 }
 
 func forgetPromise() error {
-	if !exists(founding.PromiseFile) {
+	if !hostfs.Exists(founding.PromiseFile) {
 		return nil
 	}
-	return errors.Join(controller(founding.PromiseFile).remove(founding.PromiseFile), atomicfile.SyncDir(ConfigDirectory))
+	return errors.Join(hostfs.Controller(founding.PromiseFile).Remove(founding.PromiseFile), atomicfile.SyncDir(host.ConfigDirectory))
 }

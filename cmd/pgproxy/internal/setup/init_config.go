@@ -14,6 +14,8 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
@@ -29,7 +31,7 @@ var derivedKeys = []string{"agent.log_file", "auth.hba_file", "listen.tls.cert_f
 
 // reservedKeys lists the keys that the operator's file must not have, with the advice for each.
 var reservedKeys = [][2]string{
-	{"data_dir", "the service uses " + StateDirectory},
+	{"data_dir", "the service uses " + host.StateDirectory},
 	{"monitor.user", "use --monitor-user"},
 	{"monitor.password_file", "pgproxy init writes that file"},
 	{"monitor.database", "pgproxy init sets up the database postgres"},
@@ -42,7 +44,7 @@ var reservedKeys = [][2]string{
 	{"agent.replication.password_file", "pgproxy init writes that file"},
 	{"watchdog.secret_file", "pgproxy init writes that file"},
 	{"watchdog.bootstrap", "the file describes only this host"},
-	{"pcp.unix_socket", "pgproxy init, join and leave use " + OperatorSocket},
+	{"pcp.unix_socket", "pgproxy init, join and leave use " + host.OperatorSocket},
 }
 
 // givenKeys is the file of the option --config.
@@ -134,7 +136,7 @@ func (g givenKeys) invalid(faults configs.Faults) error {
 var plainRole = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
 
 // configuration returns the validated keys that follow from the options.
-func (c *Init) configuration(h firstHost, s *Server, given givenKeys) (mapping, *configs.Config, error) {
+func (c *Init) configuration(h firstHost, s *host.Server, given givenKeys) (mapping, *configs.Config, error) {
 	for _, role := range []string{c.MonitorUser, c.ReplicationUser} {
 		if !plainRole.MatchString(role) || role == "all" || c.MonitorUser == c.ReplicationUser {
 			return nil, nil, fmt.Errorf("--monitor-user and --replication-user need two different names of lowercase letters, digits and underscores, not %q", role)
@@ -157,23 +159,23 @@ func (c *Init) configuration(h firstHost, s *Server, given givenKeys) (mapping, 
 		file, twoHosts = file.with("site", site), watchdog.TwoHostsWait // Sites support no other value.
 	}
 	file = file.with("listen.address", "*:9999").with("backends", nil).
-		with("monitor.user", c.MonitorUser).with("monitor.password_file", MonitorPasswordFile)
+		with("monitor.user", c.MonitorUser).with("monitor.password_file", host.MonitorPasswordFile)
 	if c.Synchronous {
 		file = file.with("failover.synchronous", "on")
 	}
-	file = file.with("agent", s.agentKeys()).with("agent.replication.user", c.ReplicationUser).with("agent.replication.password_file", ReplicationPasswordFile).
-		with("watchdog.listen", listen).with("watchdog.secret_file", SecretFile).with("watchdog.bootstrap", false).
+	file = file.with("agent", agentKeys(s)).with("agent.replication.user", c.ReplicationUser).with("agent.replication.password_file", host.ReplicationPasswordFile).
+		with("watchdog.listen", listen).with("watchdog.secret_file", host.SecretFile).with("watchdog.bootstrap", false).
 		with("watchdog.two_hosts", twoHosts).
 		merge(given.keys).with("backends", []mapping{backend}).with("watchdog.members", []mapping{own})
 	if len(h.vips) > 0 {
 		file = file.with("vip", h.vips)
 	}
-	f := configs.Parse(ConfigFile, []byte(render(initHeader, file)))
+	f := configs.Parse(host.ConfigFile, []byte(render(initHeader, file)))
 	return file, f.Config, given.invalid(f.Faults)
 }
 
 // agentKeys returns the keys of the section agent that describe the server.
-func (s *Server) agentKeys() mapping {
+func agentKeys(s *host.Server) mapping {
 	keys := mapping{}.with("data_directory", s.DataDirectory).with("config_file", s.ConfigFile).with("bin_directory", s.BinDirectory).with("connect", s.Connect())
 	if s.LogFile != "" && s.StartFile == "" { // The agent finds the log of a Debian cluster itself.
 		keys = keys.with("log_file", s.LogFile)
@@ -183,9 +185,9 @@ func (s *Server) agentKeys() mapping {
 
 // checkFiles checks the files that a configuration refers to with the rights of the service, and returns the warnings
 // for the plan. It ignores the files that the plan is going to write.
-func checkFiles(owner Owner, config string, given givenKeys) (warnings []string, err error) {
+func checkFiles(owner hostfs.Owner, config string, given givenKeys) (warnings []string, err error) {
 	var f *member.ConfigFile
-	if err := owner.As(func() error { f = member.ParseConfig(ConfigFile, []byte(config)); return nil }); err != nil {
+	if err := owner.As(func() error { f = member.ParseConfig(host.ConfigFile, []byte(config)); return nil }); err != nil {
 		return nil, err
 	}
 	planned := func(fault configs.Fault) bool {
@@ -205,7 +207,7 @@ func checkFiles(owner Owner, config string, given givenKeys) (warnings []string,
 
 // ownHosts returns the addresses from which this host connects to the servers.
 func ownHosts(cfg *configs.Config) []string {
-	all := []string{hostOf(ownBackend(cfg).Address)}
+	all := []string{hostOf(host.OwnBackend(cfg).Address)}
 	for _, address := range cfg.Member().Addresses() {
 		all = append(all, hostOf(address))
 	}

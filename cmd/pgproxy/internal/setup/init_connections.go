@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
 	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
 )
 
@@ -42,7 +44,7 @@ func needsRestart(found serverState) bool {
 
 // addConnectionShare states pgproxy's share of max_connections in the plan, and adds it to the setting if possible. The
 // plan must end with the result of settingSteps.
-func addConnectionShare(ctx context.Context, plan *Plan, s *Server, found serverState) error {
+func addConnectionShare(ctx context.Context, plan *dialog.Plan, s *host.Server, found serverState) error {
 	configured, err := s.Setting(ctx, "max_connections")
 	if err != nil {
 		return fmt.Errorf("read PostgreSQL's configuration: %w", err)
@@ -58,7 +60,7 @@ func addConnectionShare(ctx context.Context, plan *Plan, s *Server, found server
 		plan.Heading += "\nThe command does not raise that setting, because " + why + "."
 		return nil
 	}
-	plan.Steps = slices.Insert(plan.Steps, len(plan.Steps)-1, Step{ // The last step is the restart.
+	plan.Steps = slices.Insert(plan.Steps, len(plan.Steps)-1, dialog.Step{ // The last step is the restart.
 		Title:   "Add pgproxy's share to max_connections with ALTER SYSTEM",
 		Details: []string{fmt.Sprintf("max_connections = '%d' (now '%d')", running+share, running)},
 		Do: func(ctx context.Context) error {

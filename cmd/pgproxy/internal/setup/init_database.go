@@ -12,6 +12,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
@@ -57,9 +60,9 @@ const serverStateQuery = `SELECT json_build_object(
   'sender_host', (SELECT sender_host FROM pg_stat_wal_receiver),
   'system_id', (SELECT system_identifier FROM pg_control_system()))`
 
-func inspectServer(ctx context.Context, s *Server) (found serverState, err error) {
+func inspectServer(ctx context.Context, s *host.Server) (found serverState, err error) {
 	if err := s.Query(ctx, "postgres", serverStateQuery, &found); err != nil {
-		return found, fmt.Errorf("connect to PostgreSQL: %w\n%s", err, s.loginAdvice())
+		return found, fmt.Errorf("connect to PostgreSQL: %w\n%s", err, s.LoginAdvice())
 	}
 	if other := found.Settings["data_directory"]; !pgproc.SameFile(other, s.DataDirectory) {
 		return found, fmt.Errorf("the server on port %d has the data directory %s, not %s; check --data-directory", s.Port, other, s.DataDirectory)
@@ -72,12 +75,12 @@ func inspectServer(ctx context.Context, s *Server) (found serverState, err error
 
 // roleStep returns the step that creates pgproxy's roles. A repeated step chooses new passwords, which is safe
 // because no configuration refers to them yet.
-func (c *Init) roleStep(s *Server, found serverState) (Step, error) {
+func (c *Init) roleStep(s *host.Server, found serverState) (dialog.Step, error) {
 	roles := []struct{ name, flag, options, file string }{
-		{c.MonitorUser, "--monitor-user", "LOGIN", MonitorPasswordFile},
-		{c.ReplicationUser, "--replication-user", "LOGIN REPLICATION", ReplicationPasswordFile},
+		{c.MonitorUser, "--monitor-user", "LOGIN", host.MonitorPasswordFile},
+		{c.ReplicationUser, "--replication-user", "LOGIN REPLICATION", host.ReplicationPasswordFile},
 	}
-	step := Step{Title: fmt.Sprintf("Create the roles %s and %s with random passwords", c.MonitorUser, c.ReplicationUser)}
+	step := dialog.Step{Title: fmt.Sprintf("Create the roles %s and %s with random passwords", c.MonitorUser, c.ReplicationUser)}
 	for _, r := range roles {
 		if comment, ok := found.Roles[r.name]; ok && comment != roleComment {
 			return step, fmt.Errorf("the role %s already exists, and pgproxy init does not change its password; choose a new role with %s", r.name, r.flag)
@@ -86,7 +89,7 @@ func (c *Init) roleStep(s *Server, found serverState) (Step, error) {
 	}
 	step.Details = append(step.Details, "grant them the privileges that pgproxy setup-sql --replication prints")
 	step.Do = func(ctx context.Context) error {
-		if err := os.MkdirAll(ConfigDirectory, 0o755); err != nil {
+		if err := os.MkdirAll(host.ConfigDirectory, 0o755); err != nil {
 			return err
 		}
 		script := "BEGIN;\n"
@@ -96,7 +99,7 @@ func (c *Init) roleStep(s *Server, found serverState) (Step, error) {
 			if err != nil {
 				return err
 			}
-			if err := WriteFile(r.file, []byte(password+"\n"), s.Owner, 0o600); err != nil {
+			if err := hostfs.WriteFile(r.file, []byte(password+"\n"), s.Owner, 0o600); err != nil {
 				return err
 			}
 			if _, ok := found.Roles[r.name]; !ok {
@@ -131,8 +134,8 @@ func scramVerifier(password string) (string, error) {
 
 // triggerStep returns the step that installs the event triggers. It leaves out the templates, because a dump with
 // the triggers cannot be restored into a database that has inherited them.
-func (c *Init) triggerStep(s *Server, found serverState) Step {
-	return Step{
+func (c *Init) triggerStep(s *host.Server, found serverState) dialog.Step {
+	return dialog.Step{
 		Title: "Install the event triggers that report schema changes, in every database except templates",
 		Details: []string{
 			fmt.Sprintf("%q", found.Databases),

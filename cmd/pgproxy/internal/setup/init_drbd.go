@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 )
 
 // drbdMajor begins the device number of every DRBD device (Linux, Documentation/admin-guide/devices.txt).
@@ -25,5 +27,5 @@ func checkNotOnDRBD(dataDirectory string) error {
 
 // isOnDRBD reports whether a block device in sysfs is a DRBD device, or is built on one, as a logical volume can be.
 func isOnDRBD(device string) bool {
-	return strings.HasPrefix(readText(filepath.Join(device, "dev")), drbdMajor) || slices.ContainsFunc(glob(device, "slaves/*"), isOnDRBD)
+	return strings.HasPrefix(hostfs.ReadText(filepath.Join(device, "dev")), drbdMajor) || slices.ContainsFunc(hostfs.Glob(device, "slaves/*"), isOnDRBD)
 }

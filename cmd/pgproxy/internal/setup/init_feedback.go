@@ -1,12 +1,17 @@
 package setup
 
-import "context"
+import (
+	"context"
+
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+)
 
 // feedbackSteps returns the step that turns on hot_standby_feedback, or explains why it stays as it is. It returns no step
 // if the operator has chosen a value. A primary ignores the setting, but its standbys copy it.
-func feedbackSteps(s *Server, found serverState) []Step {
-	leave := func(why string) []Step {
-		return []Step{{Title: "Leave hot_standby_feedback unchanged", Details: []string{why}, Do: func(context.Context) error { return nil }}}
+func feedbackSteps(s *host.Server, found serverState) []dialog.Step {
+	leave := func(why string) []dialog.Step {
+		return []dialog.Step{{Title: "Leave hot_standby_feedback unchanged", Details: []string{why}, Do: func(context.Context) error { return nil }}}
 	}
 	switch delayed := found.Settings["recovery_min_apply_delay"] != "0"; {
 	case delayed && found.Settings["hot_standby_feedback"] == "on":
@@ -18,7 +23,7 @@ func feedbackSteps(s *Server, found serverState) []Step {
 	case found.Settings["allow_alter_system"] == "off":
 		return leave("WARNING: allow_alter_system is off; turn on hot_standby_feedback yourself, or long reads on standbys can fail")
 	}
-	return []Step{{
+	return []dialog.Step{{
 		Title: "Turn on hot_standby_feedback with ALTER SYSTEM, so that VACUUM does not cancel long reads on standbys",
 		Details: []string{
 			"such a read then keeps VACUUM from removing dead rows, as it would on the primary, which can bloat tables",

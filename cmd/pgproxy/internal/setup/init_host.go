@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
@@ -172,8 +173,8 @@ func (h firstHost) checkAddresses(cfg *configs.Config) ([]string, error) {
 		return nil, err
 	}
 	var own []netip.Addr
-	for _, host := range append(ownHosts(cfg), hostOf(ownBackend(cfg).ReplicationAddress)) {
-		if ip, err := netip.ParseAddr(host); err == nil {
+	for _, name := range append(ownHosts(cfg), hostOf(host.OwnBackend(cfg).ReplicationAddress)) {
+		if ip, err := netip.ParseAddr(name); err == nil {
 			own = append(own, ip)
 		}
 	}

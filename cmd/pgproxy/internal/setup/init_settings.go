@@ -3,11 +3,12 @@ package setup
 import (
 	"context"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
 	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
@@ -32,7 +33,7 @@ func decideSetting(r readiness.Setting, running, configured string) (value strin
 
 // settingSteps returns the steps that raise the server's settings and restart it, as far as either is needed.
 // ALTER SYSTEM works in every layout, overrides the other files, and reaches the standbys with the base backup.
-func settingSteps(ctx context.Context, s *Server, found serverState) (steps []Step, err error) {
+func settingSteps(ctx context.Context, s *host.Server, found serverState) (steps []dialog.Step, err error) {
 	var script string
 	var changes, waiting []string
 	for _, r := range requirements(found) {
@@ -54,7 +55,7 @@ func settingSteps(ctx context.Context, s *Server, found serverState) (steps []St
 		}
 	}
 	if script != "" {
-		steps = append(steps, Step{Title: "Change PostgreSQL's settings with ALTER SYSTEM", Details: changes, Do: func(ctx context.Context) error {
+		steps = append(steps, dialog.Step{Title: "Change PostgreSQL's settings with ALTER SYSTEM", Details: changes, Do: func(ctx context.Context) error {
 			_, err := s.SQL(ctx, "postgres", script+"SELECT pg_reload_conf();")
 			return err
 		}})
@@ -66,34 +67,7 @@ func settingSteps(ctx context.Context, s *Server, found serverState) (steps []St
 		return nil, fmt.Errorf("the server runs on port %d, but a restart would move it to port %s; correct the setting or restart it first", s.Port, port)
 	}
 	waiting = slices.Compact(slices.Sorted(slices.Values(slices.Concat(waiting, found.Pending))))
-	return append(steps, Step{
-		Title: "Restart PostgreSQL, which ends its sessions", Details: []string{"this applies " + strings.Join(waiting, ", ")}, Do: s.restart,
+	return append(steps, dialog.Step{
+		Title: "Restart PostgreSQL, which ends its sessions", Details: []string{"this applies " + strings.Join(waiting, ", ")}, Do: s.Restart,
 	}), nil
-}
-
-// restart restarts the server. It prefers systemd, which finishes the restart even if this process is killed.
-func (s *Server) restart(ctx context.Context) (err error) {
-	if s.Unit == "" {
-		err = during(ctx, "PostgreSQL is restarting", func() error { return s.restartAsBefore(ctx) })
-	} else if _, inactive := Systemctl(ctx, "is-active", s.Unit); inactive == nil {
-		err = during(ctx, "systemd is restarting "+s.Unit, func() error { _, err := Systemctl(ctx, "restart", s.Unit); return err })
-	} else {
-		err = s.Stop(ctx)
-	}
-	if err != nil {
-		return err
-	}
-	return s.Start(ctx)
-}
-
-// restartAsBefore restarts a server without a unit. It keeps the options and the environment, which no file records.
-func (s *Server) restartAsBefore(ctx context.Context) error {
-	cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "pg_ctl"), "restart", "-D", s.DataDirectory, "-m", "fast", "-t", "3600", "-l", s.startLog())
-	if environment, err := execute(s.Owner.Command(ctx, "cat", s.processFile("environ"))); err == nil {
-		cmd.Env = strings.FieldsFunc(environment, func(r rune) bool { return r == 0 })
-	}
-	if _, err := execute(cmd); err != nil {
-		return fmt.Errorf("%w; see %s", err, s.startLog())
-	}
-	return nil
 }

@@ -1,7 +1,6 @@
 package setup
 
 import (
-	"context"
 	"fmt"
 	"net/netip"
 	"os"
@@ -9,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/setuptest"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
 )
@@ -63,7 +62,7 @@ func TestDescribeHost(t *testing.T) {
 }
 
 func TestInitConfigurationKeepsValues(t *testing.T) {
-	server := &Server{DataDirectory: "/srv/my data: #1", ConfigFile: "/srv/pg.conf", BinDirectory: "/opt/bin", SocketDirectory: "/run/a b", Port: 5433, Superuser: "postgres"}
+	server := &host.Server{DataDirectory: "/srv/my data: #1", ConfigFile: "/srv/pg.conf", BinDirectory: "/opt/bin", SocketDirectory: "/run/a b", Port: 5433, Superuser: "postgres"}
 	for _, name := range []string{"h1", "007", "null", "1e3", "True"} {
 		c := Init{MonitorUser: "pgproxy", ReplicationUser: "repl", Synchronous: true}
 		file, _, err := c.configuration(firstHost{name: name, address: netip.MustParseAddr("::1")}, server, givenKeys{})
@@ -71,7 +70,7 @@ func TestInitConfigurationKeepsValues(t *testing.T) {
 			t.Fatal(err)
 		}
 		text := render(initHeader, file)
-		f := configs.Parse(ConfigFile, []byte(text))
+		f := configs.Parse(host.ConfigFile, []byte(text))
 		if got := f.Config; len(f.Warnings) > 0 || got.Name != name || got.Agent.DataDirectory != server.DataDirectory ||
 			got.Backends[0].Address != "[::1]:5433" || got.Watchdog.TwoHosts != "primary_continues" || got.Watchdog.Bootstrap || got.Failover.Rule() == nil {
 			t.Errorf("warnings %v for:\n%s", f.Warnings, text)
@@ -80,13 +79,13 @@ func TestInitConfigurationKeepsValues(t *testing.T) {
 }
 
 func TestInitAtSite(t *testing.T) {
-	server := &Server{DataDirectory: "/data", ConfigFile: "/pg.conf", BinDirectory: "/bin", SocketDirectory: "/run", Port: 5432, Superuser: "postgres"}
+	server := &host.Server{DataDirectory: "/data", ConfigFile: "/pg.conf", BinDirectory: "/bin", SocketDirectory: "/run", Port: 5432, Superuser: "postgres"}
 	c, host := Init{Site: "east", MonitorUser: "pgproxy", ReplicationUser: "repl"}, firstHost{name: "h1", address: netip.MustParseAddr("10.1.0.11")}
 	if _, cfg, err := c.configuration(host, server, givenKeys{}); err != nil || cfg.Site != "east" {
 		t.Errorf("got the configuration %+v and the error %v, want the site east", cfg, err)
 	}
 	_, _, err := c.configuration(host, server, givenKeys{keys: mapping{}.with("watchdog.two_hosts", "primary_continues")})
-	wantError(t, "two_hosts", err, "site: not supported")
+	setuptest.WantError(t, "two_hosts", err, "site: not supported")
 }
 
 func TestSettingsAreNeverLowered(t *testing.T) {
@@ -138,130 +137,23 @@ vip: [{address: 10.78.0.100, role: replication}, {address: 10.77.0.100, check: [
 		if err := os.WriteFile(c.ConfigFile, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		var host firstHost
+		var first firstHost
 		var cfg *configs.Config
 		given, err := c.readKeys()
 		if err == nil {
-			host, err = c.describeHost(networks, given.keys)
+			first, err = c.describeHost(networks, given.keys)
 		}
 		if err == nil {
-			_, cfg, err = c.configuration(host, &Server{DataDirectory: "/d", ConfigFile: "/c", BinDirectory: "/b", SocketDirectory: "/s", Port: 5432, Superuser: "postgres"}, given)
+			_, cfg, err = c.configuration(first, &host.Server{DataDirectory: "/d", ConfigFile: "/c", BinDirectory: "/b", SocketDirectory: "/s", Port: 5432, Superuser: "postgres"}, given)
 		}
-		if wantError(t, text, err, want); err != nil || want != "" {
+		if setuptest.WantError(t, text, err, want); err != nil || want != "" {
 			continue
 		}
 		got := fmt.Sprintln(cfg.Listen.Address, cfg.Listen.Drain, cfg.Backends[0].Address, cfg.Backends[0].Weight, cfg.Monitor.User, cfg.Watchdog.Listen, cfg.Member().Addresses(),
-			cfg.Watchdog.Fence.Devices, cfg.VIP[0].Address, cfg.VIP[0].Interface, host.allowed, given.mode)
+			cfg.Watchdog.Fence.Devices, cfg.VIP[0].Address, cfg.VIP[0].Interface, first.allowed, given.mode)
 		if want := `*:5433 1m30s 10.77.0.11:5432 3 pgproxy *:9001 [10.79.0.11:9001 10.77.0.11:9001] [{h2 /bin/fence [ip=a, b note="x" #1]}] ` +
 			"10.78.0.100/24 eth1 [10.77.0.0/24 10.78.0.0/24] -rw-r-----\n"; got != want {
 			t.Errorf("got  %swant %s", got, want)
-		}
-	}
-}
-
-// movedData stands for a host on which a drop-in has moved the data of PostgreSQL 14.
-func movedData(unit string) string {
-	return map[string]string{"postgresql-14.service": "/srv/moved"}[unit]
-}
-
-func TestChooseServer(t *testing.T) {
-	const (
-		debian = "etc/postgresql/15/main/postgresql.conf"
-		pgdg   = "usr/pgsql-17/bin/postgres var/lib/pgsql/17/data/postgresql.conf"
-		unused = "usr/pgsql-16/bin/postgres var/lib/pgsql/16/backups"
-	)
-	for _, tc := range []struct{ files, flag, want string }{
-		{debian, "", "/var/lib/postgresql/15/main /usr/lib/postgresql/15/bin postgresql@15-main.service"},
-		{pgdg + " " + unused, "", "/var/lib/pgsql/17/data /usr/pgsql-17/bin postgresql-17.service"},
-		{unused, "", "/var/lib/pgsql/16/data /usr/pgsql-16/bin postgresql-16.service"},
-		{"usr/bin/postgres var/lib/pgsql/data/postgresql.conf", "", "/var/lib/pgsql/data /usr/bin postgresql.service"},
-		{debian + " " + pgdg, "", "--data-directory /var/lib/pgsql/17/data"},
-		{debian + " " + pgdg, "var/lib/pgsql/17/data", "postgresql-17.service"},
-		{pgdg, "srv/db", "/srv/db /usr/pgsql-17/bin "},
-		{pgdg + " " + unused, "srv/db", "use --bin-directory"},
-		{"usr/pgsql-14/bin/postgres var/lib/pgsql/14/data/x srv/moved/postgresql.conf", "", "/srv/moved /usr/pgsql-14/bin postgresql-14.service"},
-		{"usr/pgsql-14/bin/postgres srv/moved/postgresql.conf", "srv/moved", "postgresql-14.service"},
-		{"", "", "no PostgreSQL server was found"},
-	} {
-		root := t.TempDir()
-		for file := range strings.FieldsSeq(tc.files) {
-			path := filepath.Join(root, file)
-			if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-				t.Fatal(err)
-			}
-			if err := os.WriteFile(path, nil, 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		var flags ServerFlags
-		if tc.flag != "" {
-			flags.DataDirectory = filepath.Join(root, tc.flag)
-		}
-		s, err := flags.choose(root, movedData)
-		got := fmt.Sprint(err)
-		if err == nil {
-			got = s.DataDirectory + " " + s.BinDirectory + " " + s.Unit
-		}
-		if got = strings.ReplaceAll(got, root, ""); !strings.Contains(got, tc.want) {
-			t.Errorf("%+v: got %q", tc, got)
-		}
-	}
-}
-
-func TestDataDirectoryInIncludedFile(t *testing.T) {
-	root := t.TempDir()
-	dir := filepath.Join(root, "etc/postgresql/15/main")
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		t.Fatal(err)
-	}
-	for name, content := range map[string]string{"postgresql.conf": "data_directory = '/old'\ninclude 'site'\n", "site": "Data_Directory '/srv/db'\n"} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if s, err := (ServerFlags{}).choose(root, movedData); err != nil || s.DataDirectory != "/srv/db" {
-		t.Errorf("choose = %+v, %v, want the data directory /srv/db", s, err)
-	}
-}
-
-// terminalWith returns a terminal on which the text has been typed.
-func terminalWith(t *testing.T, typed string) *os.File {
-	t.Helper()
-	must := func(err error) {
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	keyboard, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
-	must(err)
-	must(unix.IoctlSetPointerInt(int(keyboard.Fd()), unix.TIOCSPTLCK, 0))
-	number, err := unix.IoctlGetUint32(int(keyboard.Fd()), unix.TIOCGPTN)
-	must(err)
-	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
-	must(err)
-	t.Cleanup(func() { terminal.Close(); keyboard.Close() })
-	_, err = keyboard.WriteString(typed)
-	must(err)
-	return terminal
-}
-
-func TestDialogRunsOnlyWithConsent(t *testing.T) {
-	for name, tc := range map[string]struct {
-		dialog      Dialog
-		runs, fails bool
-	}{
-		"--yes":           {Dialog{Yes: true}, true, false},
-		"--yes --dry-run": {Dialog{Yes: true, DryRun: true}, false, false},
-		"no terminal":     {Dialog{Stdin: strings.NewReader("y\n")}, false, true},
-		"y":               {Dialog{Stdin: terminalWith(t, "y\n")}, true, false},
-		"only Enter":      {Dialog{Stdin: terminalWith(t, "\n")}, false, true},
-	} {
-		var out strings.Builder
-		ran := false
-		tc.dialog.Stdout = &out
-		err := tc.dialog.Run(t.Context(), Plan{Steps: []Step{{Title: "Work", Do: func(context.Context) error { ran = true; return nil }}}})
-		if ran != tc.runs || (err != nil) != tc.fails || !strings.Contains(out.String(), "1. Work") || strings.Contains(out.String(), "[1/1] Work") != ran {
-			t.Errorf("%s: ran %v, error %v, output %q", name, ran, err, out.String())
 		}
 	}
 }

@@ -10,6 +10,9 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/hbablock"
@@ -24,25 +27,25 @@ const beforeUpdate = ".before-update"
 // rules, the TLS, the block in pg_hba.conf and the systemd drop-ins that init sets up now.
 //
 // The lines of the earlier init are replaced last, because their absence ends the note in pgproxy status.
-type Update struct{ *Dialog }
+type Update struct{ *dialog.Dialog }
 
 // Run updates this host, or continues an interrupted attempt.
 func (c *Update) Run(ctx context.Context) error {
 	ctx = c.ReportingWaits(ctx)
-	unlock, err := Lock()
+	unlock, err := host.Lock()
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	cfg, err := readOwnConfig(ConfigFile)
+	cfg, err := host.ReadConfig(host.ConfigFile)
 	if err != nil {
 		return err
 	}
 	if cfg.Agent == nil {
-		c.conclude("This host has no server, so there is nothing to update.\n")
+		c.Conclude("This host has no server, so there is nothing to update.\n")
 		return nil
 	}
-	s, err := ConfiguredServer(ctx, cfg)
+	s, err := host.ConfiguredServer(ctx, cfg)
 	if err != nil {
 		return err
 	}
@@ -54,52 +57,41 @@ func (c *Update) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var plan Plan
+	var plan dialog.Plan
 	var restart string
-	switch byInit := strings.HasPrefix(readText(ConfigFile), member.WrittenBy); {
+	switch byInit := strings.HasPrefix(hostfs.ReadText(host.ConfigFile), member.WrittenBy); {
 	case a.earlier.Found() || byInit && a.usesServerCertificate():
 		if plan, err = updatePlan(ctx, a); err != nil {
 			return err
 		}
-	case byInit && cfg.Failover.Mode == failover.ModeManaged &&
-		(s.startsAutomatically() || slices.ContainsFunc(s.dropIns(a.file), func(d dropIn) bool { return !d.installed() })):
+	case byInit && cfg.Failover.Mode == failover.ModeManaged && !s.IsHandedOver(a.file):
 		plan.Heading = "pgproxy init --update will change the systemd units of " + cfg.Name + ". It restarts nothing."
 		plan.Add(s.HandOver(a.file))
-		restart = restartAdvice(s.dropIns(a.file))
+		restart = s.RestartAdvice(a.file)
 	default:
 		// An interrupted run may have written the drop-ins without loading them.
 		if !c.DryRun {
-			if _, err := Systemctl(ctx, "daemon-reload"); err != nil {
+			if _, err := host.Systemctl(ctx, "daemon-reload"); err != nil {
 				return err
 			}
 		}
-		c.conclude("%s has no line of the earlier pgproxy init, so there is nothing to update.\n", a.file)
+		c.Conclude("%s has no line of the earlier pgproxy init, so there is nothing to update.\n", a.file)
 		return nil
 	}
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err
 	}
-	c.conclude("\n%s is up to date. Run the same command on each other host that has a server.\n%s", cfg.Name, restart)
+	c.Conclude("\n%s is up to date. Run the same command on each other host that has a server.\n%s", cfg.Name, restart)
 	return nil
 }
 
-// restartAdvice returns a line for the operator if one of the drop-ins is going to change how pgproxy's process runs.
-func restartAdvice(all []dropIn) string {
-	if slices.ContainsFunc(all, func(d dropIn) bool {
-		return (d.path == serviceDropIn || d.path == layoutDropInFile) && readText(d.path) != d.text
-	}) {
-		return "The changes to pgproxy.service apply only after its next start. Run this on one host at a time: sudo systemctl restart pgproxy\n"
-	}
-	return ""
-}
-
-func updatePlan(ctx context.Context, a *access) (Plan, error) {
-	plan := Plan{Heading: "pgproxy init --update will change who can log in on " + a.cfg.Name + ". The other hosts are not changed."}
+func updatePlan(ctx context.Context, a *access) (dialog.Plan, error) {
+	plan := dialog.Plan{Heading: "pgproxy init --update will change who can log in on " + a.cfg.Name + ". The other hosts are not changed."}
 	clients, err := a.clientStep()
 	if err != nil {
 		return plan, err
 	}
-	shared, err := sharedValues(a.cfg)
+	shared, err := host.SharedValues(a.cfg)
 	if err != nil {
 		return plan, err
 	}
@@ -112,29 +104,29 @@ func updatePlan(ctx context.Context, a *access) (Plan, error) {
 	}
 	plan.Add(clients, keys, a.server.HandOver(a.file))
 	if !a.found.Standby {
-		plan.Add(Step{Title: "Remove the event triggers from template1, so that a dump restores into a new database", Do: func(ctx context.Context) error {
+		plan.Add(dialog.Step{Title: "Remove the event triggers from template1, so that a dump restores into a new database", Do: func(ctx context.Context) error {
 			_, err := a.server.SQL(ctx, "template1", "BEGIN; DROP EVENT TRIGGER IF EXISTS pgproxy_ddl, pgproxy_drop; "+
 				"DROP FUNCTION IF EXISTS pgproxy.notify_ddl(); DROP SCHEMA IF EXISTS pgproxy; COMMIT")
 			return err
 		}})
 	}
-	plan.Add(Step{Title: "Restart pgproxy, whose clients on this host must reconnect", Do: func(ctx context.Context) error {
-		if err := during(ctx, "pgproxy lets its clients finish their transactions", func() error {
-			_, err := Systemctl(ctx, "stop", "pgproxy.service")
+	plan.Add(dialog.Step{Title: "Restart pgproxy, whose clients on this host must reconnect", Do: func(ctx context.Context) error {
+		if err := dialog.During(ctx, "pgproxy lets its clients finish their transactions", func() error {
+			_, err := host.Systemctl(ctx, "stop", "pgproxy.service")
 			return err
 		}); err != nil {
 			return err
 		}
-		return StartService(awaitPrimary).Do(ctx)
+		return host.StartService(awaitPrimary).Do(ctx)
 	}})
 	if !a.earlier.Found() {
 		return plan, nil
 	}
-	if err := checkSource(ownHosts(a.cfg), ownBackend(a.cfg).Address, sourceFor); err != nil {
+	if err := checkSource(ownHosts(a.cfg), host.OwnBackend(a.cfg).Address, sourceFor); err != nil {
 		return plan, err
 	}
 	// pgproxy's roles may be in use from other places, so the block does not reject them.
-	blockFor := func(hosts []string) (Step, error) {
+	blockFor := func(hosts []string) (dialog.Step, error) {
 		return a.blockStep(ctx, hbablock.New(a.earlier.Own, a.memberTemplate(), hosts, nil))
 	}
 	block, err := blockFor(ownHosts(a.cfg))
@@ -168,7 +160,7 @@ func checkSource(hosts []string, server string, source func(string) (netip.Addr,
 // memberAddresses returns the main addresses of the members that have clients, and of their servers. The member adds
 // any other addresses to the block within seconds.
 func memberAddresses(ctx context.Context) (hosts []string, err error) {
-	local, err := LocalMember()
+	local, err := host.LocalMember()
 	if err != nil {
 		return nil, err
 	}
@@ -187,15 +179,15 @@ func memberAddresses(ctx context.Context) (hosts []string, err error) {
 }
 
 // keysStep returns the step that adds the derived keys to pgproxy.yaml.
-func keysStep(a *access) (Step, error) {
-	old := readText(ConfigFile)
+func keysStep(a *access) (dialog.Step, error) {
+	old := hostfs.ReadText(host.ConfigFile)
 	file, err := parseMapping([]byte(old))
 	if err != nil {
-		return Step{}, fmt.Errorf("read %s: %w", ConfigFile, err)
+		return dialog.Step{}, fmt.Errorf("read %s: %w", host.ConfigFile, err)
 	}
 	added, header := a.addKeys(nil), ""
 	if len(added) == 0 {
-		return Step{Title: "Keep " + ConfigFile + " as it is", Do: func(context.Context) error { return nil }}, nil
+		return dialog.Step{Title: "Keep " + host.ConfigFile + " as it is", Do: func(context.Context) error { return nil }}, nil
 	}
 	if strings.HasPrefix(old, member.WrittenBy) {
 		header, _, _ = strings.Cut(old, "\n")
@@ -203,23 +195,23 @@ func keysStep(a *access) (Step, error) {
 	}
 	next := render(header, file.merge(added))
 	if _, err := checkFiles(a.server.Owner, next, givenKeys{}); err != nil {
-		return Step{}, err
+		return dialog.Step{}, err
 	}
-	return Step{
-		Title:   "Add these keys to " + ConfigFile + ", which loses its comments; keep a copy as " + ConfigFile + beforeUpdate,
+	return dialog.Step{
+		Title:   "Add these keys to " + host.ConfigFile + ", which loses its comments; keep a copy as " + host.ConfigFile + beforeUpdate,
 		Details: strings.Split(strings.TrimSpace(render("", added)), "\n"),
 		Do: func(context.Context) error {
-			info, err := os.Stat(ConfigFile)
-			if err == nil && readText(ConfigFile) != old {
-				err = errors.New(ConfigFile + " has changed since the plan was made")
+			info, err := os.Stat(host.ConfigFile)
+			if err == nil && hostfs.ReadText(host.ConfigFile) != old {
+				err = errors.New(host.ConfigFile + " has changed since the plan was made")
 			}
 			if err == nil {
-				err = WriteFile(unusedName(ConfigFile, beforeUpdate), []byte(old), Owner{}, info.Mode().Perm())
+				err = hostfs.WriteFile(hostfs.UnusedName(host.ConfigFile, beforeUpdate), []byte(old), hostfs.Owner{}, info.Mode().Perm())
 			}
 			if err != nil {
 				return err
 			}
-			return EditFile(ConfigFile, func(string) string { return next })
+			return hostfs.EditFile(host.ConfigFile, func(string) string { return next })
 		},
 	}, nil
 }

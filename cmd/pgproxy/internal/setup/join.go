@@ -16,20 +16,20 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
-// joinFile records what a repeated pgproxy join cannot observe. It remains until pgproxy leave.
-const joinFile = ConfigDirectory + "/.join.json"
-
 // Join implements pgproxy join.
 type Join struct {
-	Dialog
+	dialog.Dialog
 	Member string // host or host:port of any member
 	Token  string
-	Server ServerFlags
+	Server host.ServerFlags
 	Role   Role
 }
 
@@ -61,26 +61,26 @@ func (r Role) entry(address string) mapping {
 func (r Role) Validate() error {
 	member := mapping{}.with("name", r.Name).with("address", "192.0.2.1:9000")
 	text := render(joinHeader, mapping{}.with("name", r.Name).with("site", r.Site).with("backends", []mapping{r.entry("192.0.2.1:5432")}).with("agent.data_directory", "/data").
-		with("watchdog.listen", "*:9000").with("watchdog.secret_file", SecretFile).with("watchdog.members", []mapping{member}))
-	if faults := configs.Parse(ConfigFile, []byte(text)).Faults; len(faults) > 0 {
+		with("watchdog.listen", "*:9000").with("watchdog.secret_file", host.SecretFile).with("watchdog.members", []mapping{member}))
+	if faults := configs.Parse(host.ConfigFile, []byte(text)).Faults; len(faults) > 0 {
 		return fmt.Errorf("invalid option: %s: %s", faults[0].Path, faults[0].Message)
 	}
 	return nil
 }
 
-// joinProgress is the content of joinFile.
+// joinProgress is the content of host.JoinFile.
 type joinProgress struct {
 	Key  string // identifies this host to the cluster, so that it can use its token again
 	Role Role
 	// Unused is the data directory in which the catalogs had no user data, and Settings holds its values of
 	// hostSettings. Neither can be read again once the directory has been renamed.
-	Unused    string
-	Settings  map[string]string
-	Renamed   string   // new name of that directory
-	Delivered []string // the files from the cluster in ConfigDirectory, which pgproxy leave deletes
-	Adopted   bool     // the local server was a standby already, and needs no copy
-	InPlace   bool     // the copy goes directly into the empty directories
-	Prepared  bool     // all files have been written, so the data directory now belongs to the cluster
+	Unused   string
+	Settings map[string]string
+	Renamed  string // new name of that directory
+	host.Delivery
+	Adopted  bool // the local server was a standby already, and needs no copy
+	InPlace  bool // the copy goes directly into the empty directories
+	Prepared bool // all files have been written, so the data directory now belongs to the cluster
 }
 
 func (p *joinProgress) save() error {
@@ -88,7 +88,7 @@ func (p *joinProgress) save() error {
 	if err != nil {
 		return err
 	}
-	return WriteFile(joinFile, data, Owner{}, 0o600)
+	return hostfs.WriteFile(host.JoinFile, data, hostfs.Owner{}, 0o600)
 }
 
 // joining is the state of one run of pgproxy join.
@@ -97,9 +97,9 @@ type joining struct {
 	client   *invite.Client
 	progress joinProgress
 	host     newcomer
-	server   *Server   // nil for a witness
-	adopted  *adoption // nil unless the local server is a standby already
-	owner    Owner
+	server   *host.Server // nil for a witness
+	adopted  *adoption    // nil unless the local server is a standby already
+	owner    hostfs.Owner
 	files    delivery
 	warnings []string // shown in the plan, and again at the end
 	// syncNames is Needs.SyncNames if this run has made the plan. The standbys that it names may not be connected.
@@ -113,7 +113,7 @@ func (c *Join) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	unlock, err := Lock()
+	unlock, err := host.Lock()
 	if err != nil {
 		return err
 	}
@@ -128,17 +128,17 @@ func (c *Join) run(ctx context.Context, client *invite.Client) error {
 	if err != nil {
 		return err
 	}
-	plan := Plan{Heading: "This host has already been prepared as " + c.Role.Name + ". The remaining steps are:"}
+	plan := dialog.Plan{Heading: "This host has already been prepared as " + c.Role.Name + ". The remaining steps are:"}
 	if !j.progress.Prepared {
 		if plan, err = j.preparation(ctx); err != nil {
 			return err
 		}
 	}
-	plan.Add(StartService(responds), Step{Title: "Become a member of the cluster", Do: j.enter, Reached: j.isMember})
+	plan.Add(host.StartService(responds), dialog.Step{Title: "Become a member of the cluster", Do: j.enter, Reached: j.isMember})
 	if j.progress.Adopted {
-		plan.Add(Step{Title: "Wait until the cluster uses the standby", Do: j.awaitStandby, Reached: hasData})
+		plan.Add(dialog.Step{Title: "Wait until the cluster uses the standby", Do: j.awaitStandby, Reached: hasData})
 	} else if !c.Role.Witness {
-		plan.Add(Step{Title: "Copy the primary, and wait until the new standby streams", Do: j.awaitStandby, Reached: hasData})
+		plan.Add(dialog.Step{Title: "Copy the primary, and wait until the new standby streams", Do: j.awaitStandby, Reached: hasData})
 	}
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err
@@ -146,7 +146,7 @@ func (c *Join) run(ctx context.Context, client *invite.Client) error {
 	if err := forgetPromise(); err != nil {
 		return err
 	}
-	c.conclude("\n%s has joined the cluster. To see the cluster, run: sudo pgproxy status\n", c.Role.Name)
+	c.Conclude("\n%s has joined the cluster. To see the cluster, run: sudo pgproxy status\n", c.Role.Name)
 	if p, err := j.currentCluster(ctx); err != nil {
 		c.Printf("Warning: cannot tell which losses the cluster survives: %v\n", err)
 	} else if text := survival(p, c.Role.Name, c.Role.Witness); text != "" {
@@ -160,25 +160,25 @@ func (c *Join) run(ctx context.Context, client *invite.Client) error {
 
 // loadProgress reads the record of an earlier run. Without one, the host must not belong to a cluster.
 func (j *joining) loadProgress() error {
-	if exists(leavingFile) {
-		return errLeaving
+	if hostfs.Exists(host.LeavingFile) {
+		return host.ErrLeaving
 	}
-	data, err := callAs(controller(joinFile), os.ReadFile, joinFile)
+	data, err := hostfs.CallAs(hostfs.Controller(host.JoinFile), os.ReadFile, host.JoinFile)
 	if err == nil {
 		err = json.Unmarshal(data, &j.progress)
 	}
-	resumes := err == nil && j.progress.Prepared == exists(ConfigFile) || err == nil && strings.HasPrefix(readText(ConfigFile), joinHeader)
+	resumes := err == nil && j.progress.Prepared == hostfs.Exists(host.ConfigFile) || err == nil && strings.HasPrefix(hostfs.ReadText(host.ConfigFile), joinHeader)
 	switch {
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("read %s: %w", joinFile, err)
+		return fmt.Errorf("read %s: %w", host.JoinFile, err)
 	case resumes && j.progress.Prepared && j.progress.Role != j.Role:
 		return fmt.Errorf("this host was prepared as %s with other options; repeat the command with those, or undo it with pgproxy leave", j.progress.Role.Name)
 	case resumes:
 		return nil
-	case exists(ConfigFile):
-		return fmt.Errorf("this host already has %s; if it belongs to a cluster, run pgproxy leave first, and otherwise move the file away", ConfigFile)
-	case !isEmptyDirectory(StateDirectory):
-		return fmt.Errorf("%s holds the state of an earlier cluster; stop pgproxy and move the directory away", StateDirectory)
+	case hostfs.Exists(host.ConfigFile):
+		return fmt.Errorf("this host already has %s; if it belongs to a cluster, run pgproxy leave first, and otherwise move the file away", host.ConfigFile)
+	case !hostfs.IsEmptyDirectory(host.StateDirectory):
+		return fmt.Errorf("%s holds the state of an earlier cluster; stop pgproxy and move the directory away", host.StateDirectory)
 	}
 	j.progress = joinProgress{Key: invite.NewHostKey()}
 	return nil
@@ -203,22 +203,21 @@ func (j *joining) inspectHost(ctx context.Context) (err error) {
 	if h.networks, err = localNetworks(); err != nil || h.witness {
 		return err
 	}
-	if j.server, err = FindServer(ctx, j.Server); err != nil {
+	if j.server, err = host.FindServer(ctx, j.Server); err != nil {
 		return fmt.Errorf("%w; a host without a server joins with --witness", err)
 	}
 	s := j.server
-	if err := errors.Join(j.Server.checkManagers(ctx), s.checkPrograms()); err != nil {
+	if err := errors.Join(j.Server.CheckManagers(ctx), s.CheckPrograms()); err != nil {
 		return err
 	}
 	j.owner = s.Owner
-	if port, err := strconv.Atoi(j.progress.Settings["port"]); err == nil && j.progress.Unused == s.DataDirectory && isEmptyDirectory(s.DataDirectory) {
-		s.sockets = splitDirectories(j.progress.Settings["unix_socket_directories"])
-		s.Port, s.SocketDirectory = port, s.sockets[0]
+	if port, err := strconv.Atoi(j.progress.Settings["port"]); err == nil && j.progress.Unused == s.DataDirectory && hostfs.IsEmptyDirectory(s.DataDirectory) {
+		s.SetSocket(port, j.progress.Settings["unix_socket_directories"])
 	}
-	if h.agent = s.agentKeys(); s.StartFile != "" {
+	if h.agent = agentKeys(s); s.StartFile != "" {
 		h.agent = h.agent.with("log_file", s.LogFile)
 	}
-	if j.progress.Adopted = s.isStandby(); j.progress.Adopted {
+	if j.progress.Adopted = s.IsStandby(); j.progress.Adopted {
 		j.progress.Unused, j.progress.Settings = "", ownSettings(ctx, s)
 		awaitStreaming(ctx, s)
 		return nil
@@ -232,7 +231,7 @@ func (j *joining) inspectHost(ctx context.Context) (err error) {
 
 // checkStillUnused checks the files of the stopped server, in case a client has written since it was examined.
 func (j *joining) checkStillUnused() error {
-	if isEmptyDirectory(j.server.DataDirectory) {
+	if hostfs.IsEmptyDirectory(j.server.DataDirectory) {
 		return nil
 	}
 	return refuseData(j.server, checkUnusedFiles(j.server))
@@ -265,7 +264,7 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 		return nil, nil, err
 	}
 	for _, f := range p.Withheld {
-		if !exists(f.Path) {
+		if !hostfs.Exists(f.Path) {
 			return nil, nil, fmt.Errorf("%s of %s is valid only for that host; install one for this host as %s", f.Key, p.Member, f.Path)
 		}
 	}
@@ -287,14 +286,14 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 		}
 	}
 	if cert := j.progress.Settings["ssl_cert_file"]; cert != "" && p.ServerFiles["listen.tls.cert_file"] != "" {
-		notes = append(notes, uncoveredNotes(j.owner, absoluteFrom(j.server.DataDirectory, cert), h.clientVIPs(p))...)
+		notes = append(notes, uncoveredNotes(j.owner, hostfs.AbsoluteFrom(j.server.DataDirectory, cert), h.clientVIPs(p))...)
 	}
-	if file := j.blockFile(p); file != "" && !isWithin(file, j.server.DataDirectory) {
+	if file := j.blockFile(p); file != "" && !hostfs.IsWithin(file, j.server.DataDirectory) {
 		if err := checkEditable(ctx, j.server, file); err != nil {
 			return nil, nil, err
 		}
 	}
-	if err := errors.Join(j.server.findVolumes(slices.Collect(maps.Keys(p.Needs.Tablespaces))...), j.server.checkVolumes()); err != nil {
+	if err := errors.Join(j.server.FindVolumes(slices.Collect(maps.Keys(p.Needs.Tablespaces))...), j.server.CheckVolumes()); err != nil {
 		return nil, nil, err
 	}
 	if j.progress.Adopted {
@@ -312,41 +311,41 @@ func (j *joining) blockFile(p *invite.Preview) string {
 		return ""
 	}
 	if file := j.progress.Settings["hba_file"]; file != "" {
-		return absoluteFrom(j.server.DataDirectory, file)
+		return hostfs.AbsoluteFrom(j.server.DataDirectory, file)
 	}
 	return filepath.Join(filepath.Dir(j.server.ConfigFile), "pg_hba.conf")
 }
 
 // preparation checks the host and the cluster, and returns the steps that precede the start of the service.
-func (j *joining) preparation(ctx context.Context) (Plan, error) {
+func (j *joining) preparation(ctx context.Context) (dialog.Plan, error) {
 	if err := j.inspectHost(ctx); err != nil {
-		return Plan{}, err
+		return dialog.Plan{}, err
 	}
 	p, notes, err := j.inspectCluster(ctx)
 	if err != nil {
-		return Plan{}, err
+		return dialog.Plan{}, err
 	}
 	j.syncNames = p.Needs.SyncNames
 	if text := survival(p, j.host.name, j.host.witness); text != "" {
 		notes = append(notes, text)
 	}
-	plan := Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, j.host.siteNotes(p), notes, j.warnings), "\n")}
-	plan.Add(Step{Title: "Use the token to fetch the configuration and the secrets from " + p.Member, Do: j.claim})
+	plan := dialog.Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, j.host.siteNotes(p), notes, j.warnings), "\n")}
+	plan.Add(dialog.Step{Title: "Use the token to fetch the configuration and the secrets from " + p.Member, Do: j.claim})
 	if j.adopted != nil {
 		steps, err := j.adoptionSteps(ctx, p)
 		if err != nil {
-			return Plan{}, err
+			return dialog.Plan{}, err
 		}
 		plan.Add(steps...)
 	} else if j.server != nil {
 		plan.Add(j.serverSteps(p)...)
-	} else if _, err := ServiceOwner(ctx); err != nil {
-		plan.Add(Step{Title: "Create the system user " + serviceUser(ctx) + ", as which the service runs", Do: func(ctx context.Context) error {
-			_, err := execute(exec.CommandContext(ctx, "useradd", "--system", "--user-group", "--home-dir", "/var/lib/postgresql", "--no-create-home", serviceUser(ctx)))
+	} else if _, err := host.ServiceOwner(ctx); err != nil {
+		plan.Add(dialog.Step{Title: "Create the system user " + host.ServiceUser(ctx) + ", as which the service runs", Do: func(ctx context.Context) error {
+			_, err := hostfs.Execute(exec.CommandContext(ctx, "useradd", "--system", "--user-group", "--home-dir", "/var/lib/postgresql", "--no-create-home", host.ServiceUser(ctx)))
 			return err
 		}})
 	}
-	plan.Add(Step{Title: "Write " + ConfigFile + " and the secret files", Do: j.writeConfig})
+	plan.Add(dialog.Step{Title: "Write " + host.ConfigFile + " and the secret files", Do: j.writeConfig})
 	return plan, nil
 }
 
@@ -375,10 +374,10 @@ func (j *joining) summary(p *invite.Preview) string {
 	return text
 }
 
-func (j *joining) serverSteps(p *invite.Preview) []Step {
+func (j *joining) serverSteps(p *invite.Preview) []dialog.Step {
 	s := j.server
-	data := resolved(s.DataDirectory)
-	stop := Step{Title: "Stop the local PostgreSQL server, which has no user data", Do: func(ctx context.Context) error {
+	data := hostfs.Resolved(s.DataDirectory)
+	stop := dialog.Step{Title: "Stop the local PostgreSQL server, which has no user data", Do: func(ctx context.Context) error {
 		if s.Running(ctx) { // The operator may have taken long to confirm the plan.
 			if err := checkUnused(ctx, s); err != nil {
 				return err
@@ -390,38 +389,38 @@ func (j *joining) serverSteps(p *invite.Preview) []Step {
 		}
 		return s.Stop(ctx)
 	}}
-	rename := Step{Title: "Rename the unused data directory", Do: func(ctx context.Context) error {
+	rename := dialog.Step{Title: "Rename the unused data directory", Do: func(ctx context.Context) error {
 		if err := j.checkStillUnused(); err != nil {
 			return err
 		}
-		if !isEmptyDirectory(s.DataDirectory) {
-			j.progress.Renamed = unusedName(data, beforeJoin)
+		if !hostfs.IsEmptyDirectory(s.DataDirectory) {
+			j.progress.Renamed = hostfs.UnusedName(data, beforeJoin)
 		}
 		if err := j.progress.save(); err != nil {
 			return err
 		}
-		interrupted := strings.HasPrefix(j.progress.Renamed, s.DataDirectory+beforeJoin) && ownerOf(j.progress.Renamed).UID == s.Owner.UID
-		s.namedByRoot = s.namedByRoot || interrupted
-		err := s.setAside(ctx, beforeJoin)
+		interrupted := strings.HasPrefix(j.progress.Renamed, s.DataDirectory+beforeJoin) && hostfs.OwnerOf(j.progress.Renamed).UID == s.Owner.UID
+		s.NamedByRoot = s.NamedByRoot || interrupted
+		err := s.SetAside(ctx, beforeJoin)
 		if errors.Is(err, fs.ErrPermission) {
 			return fmt.Errorf("%w; make %s an empty directory that belongs to the user %s", err, data, s.User)
 		}
 		return err
 	}}
-	if rename.Details = []string{data + " becomes " + unusedName(data, beforeJoin)}; isEmptyDirectory(s.DataDirectory) {
+	if rename.Details = []string{data + " becomes " + hostfs.UnusedName(data, beforeJoin)}; hostfs.IsEmptyDirectory(s.DataDirectory) {
 		rename.Title, rename.Details = "Prepare the empty data directory "+data, nil
 	}
-	settings := Step{Title: "Take over the primary's settings and HBA rules", Do: j.writePostgres, Details: []string{
+	settings := dialog.Step{Title: "Take over the primary's settings and HBA rules", Do: j.writePostgres, Details: []string{
 		"write them to " + filepath.Dir(s.ConfigFile) + "; a replaced file is kept as FILE" + beforeJoin,
 		"keep this host's paths, port and certificate",
 	}}
-	return []Step{s.HandOver(j.blockFile(p)), stop, rename, settings}
+	return []dialog.Step{s.HandOver(j.blockFile(p)), stop, rename, settings}
 }
 
 // claim binds the token to this host, and converts the files that it receives.
 func (j *joining) claim(ctx context.Context) error {
 	j.progress.Role = j.Role
-	if err := errors.Join(os.MkdirAll(ConfigDirectory, 0o755), j.progress.save()); err != nil {
+	if err := errors.Join(os.MkdirAll(host.ConfigDirectory, 0o755), j.progress.save()); err != nil {
 		return err
 	}
 	offer, err := whenAvailable(ctx, func() (*invite.Offer, error) { return j.client.Claim(ctx, j.identity()) })

@@ -5,12 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/postgres/hbablock"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -23,15 +24,12 @@ type adoption struct {
 	block string // pgproxy's block in the primary's HBA file; empty if it has none
 }
 
-// isStandby reports whether the data directory belongs to a standby.
-func (s *Server) isStandby() bool { return exists(filepath.Join(s.DataDirectory, "standby.signal")) }
-
 // reconnectTimeout is how long a standby may need to stream again, for example after init has restarted the primary.
 const reconnectTimeout = 15 * time.Second
 
 // awaitStreaming gives a running standby time to connect to its primary. inspectStandby reports the result.
-func awaitStreaming(ctx context.Context, s *Server) {
-	_ = Await(ctx, reconnectTimeout, func(ctx context.Context) error {
+func awaitStreaming(ctx context.Context, s *host.Server) {
+	_ = dialog.Await(ctx, reconnectTimeout, func(ctx context.Context) error {
 		if found, err := inspectServer(ctx, s); err == nil && !found.Streams {
 			return errors.New("the local standby does not stream")
 		}
@@ -115,18 +113,18 @@ func ruleDifferences(rules []auth.Line, primary []string) (notes []string) {
 }
 
 // adoptionSteps returns the steps that prepare the standby for the cluster.
-func (j *joining) adoptionSteps(ctx context.Context, p *invite.Preview) ([]Step, error) {
+func (j *joining) adoptionSteps(ctx context.Context, p *invite.Preview) ([]dialog.Step, error) {
 	s, file := j.server, j.adopted.file
 	settings, err := settingSteps(ctx, s, j.adopted.found)
 	if err != nil {
 		return nil, err
 	}
-	rules := Step{Title: "Keep this server's settings and HBA rules, which pgproxy config diff compares with the primary's", Do: func(ctx context.Context) error {
+	rules := dialog.Step{Title: "Keep this server's settings and HBA rules, which pgproxy config diff compares with the primary's", Do: func(ctx context.Context) error {
 		if j.adopted.block == "" {
 			return nil
 		}
 		var cutErr error
-		err := s.Owner.editFile(file, func(old string) string {
+		err := s.Owner.EditFile(file, func(old string) string {
 			var before, after string
 			if before, _, after, cutErr = hbablock.Cut(old); cutErr != nil {
 				return old
@@ -146,7 +144,7 @@ func (j *joining) adoptionSteps(ctx context.Context, p *invite.Preview) ([]Step,
 	if p.Needs.Feedback {
 		settings = append(feedbackSteps(s, j.adopted.found), settings...)
 	}
-	return slices.Concat([]Step{rules}, settings, []Step{s.HandOver(j.blockFile(p))}), nil
+	return slices.Concat([]dialog.Step{rules}, settings, []dialog.Step{s.HandOver(j.blockFile(p))}), nil
 }
 
 // prepareAdoption takes pgproxy's block from the primary's configuration.

@@ -12,6 +12,9 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
@@ -74,12 +77,12 @@ func (j *joining) checkLogins(ctx context.Context, p *invite.Preview) (notes []s
 			if l.User == p.Needs.ReplicationUser && b.ReplicationAddress != "" && j.host.replication.IsValid() {
 				address, from = b.ReplicationAddress, j.host.replication
 			}
-			if err = during(ctx, "the server "+b.Name+" at "+address+" does not respond", func() error { return login{Login: l}.probe(ctx, address) }); err != nil {
+			if err = dialog.During(ctx, "the server "+b.Name+" at "+address+" does not respond", func() error { return host.Login{Login: l}.Probe(ctx, address) }); err != nil {
 				break
 			}
 		}
 		switch {
-		case errors.Is(err, errNotAdmitted):
+		case errors.Is(err, host.ErrNotAdmitted):
 			lines := ""
 			for _, l := range logins {
 				lines += "\n  " + l.Line(from)
@@ -100,23 +103,23 @@ func (j *joining) checkLogins(ctx context.Context, p *invite.Preview) (notes []s
 
 // checkRoom checks that this host can hold a copy of the primary. A copy is normally made next to each directory, and
 // then renamed. inPlace is true if that is impossible for one of them.
-func checkRoom(ctx context.Context, s *Server, needs invite.Needs) (inPlace bool, err error) {
-	data, sizes := resolved(s.DataDirectory), map[string]uint64{}
+func checkRoom(ctx context.Context, s *host.Server, needs invite.Needs) (inPlace bool, err error) {
+	data, sizes := hostfs.Resolved(s.DataDirectory), map[string]uint64{}
 	add := func(dir string, size uint64) {
-		if isMountPoint(dir) || !s.Owner.canWrite(ctx, filepath.Dir(dir)) {
+		if hostfs.IsMountPoint(dir) || !s.Owner.CanWrite(ctx, filepath.Dir(dir)) {
 			inPlace = true
 		}
-		for !exists(dir) {
+		for !hostfs.Exists(dir) {
 			dir = filepath.Dir(dir)
 		}
 		sizes[dir] += size
 	}
-	if add(data, needs.Bytes); isMountPoint(data) && !isEmptyDirectory(s.DataDirectory) {
+	if add(data, needs.Bytes); hostfs.IsMountPoint(data) && !hostfs.IsEmptyDirectory(s.DataDirectory) {
 		return false, fmt.Errorf("%s is a mount point, so its unused cluster cannot be renamed; stop the server, and empty the directory yourself", data)
 	}
 	for dir, size := range needs.Tablespaces {
-		empty := isEmptyDirectory(dir)
-		if dir = resolved(dir); !empty || !s.Owner.canWrite(ctx, dir) && (exists(dir) || !s.Owner.canWrite(ctx, filepath.Dir(dir))) {
+		empty := hostfs.IsEmptyDirectory(dir)
+		if dir = hostfs.Resolved(dir); !empty || !s.Owner.CanWrite(ctx, dir) && (hostfs.Exists(dir) || !s.Owner.CanWrite(ctx, filepath.Dir(dir))) {
 			return false, fmt.Errorf("the primary has a tablespace in %s; on this host, that must be an empty directory that belongs to the user %s", dir, s.User)
 		}
 		add(dir, size)
@@ -155,9 +158,9 @@ func checkLocales(ctx context.Context, locales ...string) error {
 
 // checkLibraries returns an error if this host lacks a library that the primary preloads. It checks nothing if the
 // directory of PostgreSQL's libraries is in an unknown place.
-func checkLibraries(s *Server, libraries []string) error {
-	found := glob(filepath.Dir(s.BinDirectory), "lib*/plpgsql.so")
-	if found = append(found, glob(filepath.Dir(s.BinDirectory), "lib*/*/plpgsql.so")...); len(found) == 0 {
+func checkLibraries(s *host.Server, libraries []string) error {
+	found := hostfs.Glob(filepath.Dir(s.BinDirectory), "lib*/plpgsql.so")
+	if found = append(found, hostfs.Glob(filepath.Dir(s.BinDirectory), "lib*/*/plpgsql.so")...); len(found) == 0 {
 		return nil
 	}
 	for _, name := range libraries {

@@ -7,17 +7,20 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 )
 
 // collationNotes returns the notes for the plan if this host has other versions of the primary's collations. That is no
 // reason to refuse the host, because adding newer hosts is a way to upgrade the operating system.
-func collationNotes(ctx context.Context, s *Server, used []invite.Collation) (notes []string) {
+func collationNotes(ctx context.Context, s *host.Server, used []invite.Collation) (notes []string) {
 	if len(used) == 0 {
 		return nil
 	}
 	var versions []string
-	err := during(ctx, "reading this host's collation versions", func() (err error) {
+	err := dialog.During(ctx, "reading this host's collation versions", func() (err error) {
 		versions, err = collationVersions(ctx, s, used)
 		return err
 	})
@@ -44,14 +47,14 @@ func collationNotes(ctx context.Context, s *Server, used []invite.Collation) (no
 
 // collationVersions returns this host's version of each collation, or "" if it has none. Only PostgreSQL knows how it
 // derives a version, so a server in single-user mode computes them in a temporary cluster.
-func collationVersions(ctx context.Context, s *Server, all []invite.Collation) ([]string, error) {
-	dir, err := execute(s.Owner.Command(ctx, "mktemp", "-d", "-t", "pgproxy-collations.XXXXXX"))
+func collationVersions(ctx context.Context, s *host.Server, all []invite.Collation) ([]string, error) {
+	dir, err := hostfs.Execute(s.Owner.Command(ctx, "mktemp", "-d", "-t", "pgproxy-collations.XXXXXX"))
 	if err != nil {
 		return nil, err
 	}
-	defer s.Owner.discard(dir)
+	defer s.Owner.Discard(dir)
 	initdb := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "initdb"), "-D", dir, "--no-sync", "--wal-segsize=1", "--locale=C", "--encoding=UTF8", "--auth=reject")
-	if _, err := execute(initdb); err != nil {
+	if _, err := hostfs.Execute(initdb); err != nil {
 		return nil, err
 	}
 	var script strings.Builder
@@ -70,7 +73,7 @@ func collationVersions(ctx context.Context, s *Server, all []invite.Collation) (
 	}
 	server := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "postgres"), "--single", "-F", "-D", dir, "-c", "exit_on_error=on", "postgres")
 	server.Stdin = strings.NewReader(script.String())
-	out, err := execute(server)
+	out, err := hostfs.Execute(server)
 	if err != nil {
 		return nil, err
 	}

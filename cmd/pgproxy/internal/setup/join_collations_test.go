@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -19,15 +21,15 @@ func TestCollationNotes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &Server{BinDirectory: bin.Dir, Owner: Owner{os.Geteuid(), os.Getegid()}}
+	s := &host.Server{BinDirectory: bin.Dir, Owner: hostfs.Owner{UID: os.Geteuid(), GID: os.Getegid()}}
 	if user := bin.Credential(); user != nil {
-		s.Owner = Owner{int(user.Uid), int(user.Gid)}
+		s.Owner = hostfs.Owner{UID: int(user.Uid), GID: int(user.Gid)}
 	}
 	icu, err := pgtest.StartCluster(t, pgtest.Options{}).Primary().QueryValue(ctx, "postgres", "SELECT collversion FROM pg_collation WHERE collname = 'sv-x-icu'")
 	if err != nil {
 		t.Fatal(err)
 	}
-	libc, err := execute(exec.CommandContext(ctx, "getconf", "GNU_LIBC_VERSION"))
+	libc, err := hostfs.Execute(exec.CommandContext(ctx, "getconf", "GNU_LIBC_VERSION"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,16 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
-	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/cli"
 )
@@ -29,14 +29,14 @@ const (
 
 // whenAvailable repeats a request for as long as the cluster cannot handle it, up to unavailableTimeout.
 func whenAvailable[T any](ctx context.Context, request func() (T, error)) (T, error) {
-	deadline, w := time.Now().Add(unavailableTimeout), newWaiter(ctx)
+	deadline, w := time.Now().Add(unavailableTimeout), dialog.NewWaiter(ctx)
 	for {
 		var result T
-		err := during(ctx, "the member has not responded yet", func() (err error) { result, err = request(); return err })
+		err := dialog.During(ctx, "the member has not responded yet", func() (err error) { result, err = request(); return err })
 		if !errors.Is(err, invite.ErrUnavailable) || time.Now().After(deadline) || pause(ctx) != nil {
 			return result, err
 		}
-		w.because(err)
+		w.Because(err)
 	}
 }
 
@@ -52,42 +52,18 @@ func pause(ctx context.Context) error {
 // responds returns nil once the local member serves its socket, whether or not it belongs to a cluster.
 func responds(ctx context.Context, local *pcp.Client) error {
 	_, err := local.Running(ctx)
-	return ignoreCutOff(err)
-}
-
-func ignoreCutOff(err error) error {
-	if _, cut := errors.AsType[*pcp.CutOff](err); cut {
-		return nil
-	}
-	return err
-}
-
-// readOwnConfig parses a configuration file of this host.
-func readOwnConfig(path string) (*configs.Config, error) {
-	text, err := callAs(controller(path), os.ReadFile, path)
-	if err != nil {
-		return nil, err
-	}
-	f := configs.Parse(path, text)
-	if len(f.Faults) > 0 {
-		return nil, f.Faults
-	}
-	if f.Config.Member() == nil {
-		return nil, fmt.Errorf("%s describes a standalone pgproxy, which belongs to no cluster", path)
-	}
-	planner := controller(filepath.Join(pgupgrade.Directory(f.Config.DataDir), "*"))
-	return f.Config, planner.As(func() error { member.UseUpgradedPaths(f.Config); return nil })
+	return host.IgnoreCutOff(err)
 }
 
 // checkVote returns nil if the local member, which has the given name, is connected to its cluster and votes.
 func checkVote(ctx context.Context, name string) error {
-	local, err := LocalMember()
+	local, err := host.LocalMember()
 	if err != nil {
 		return err
 	}
 	defer local.Close()
 	w, err := local.Watchdog(ctx)
-	if err == nil && !slices.ContainsFunc(w.Members, func(m pcp.Member) bool { return m.Name == name && isConnected(m) }) {
+	if err == nil && !slices.ContainsFunc(w.Members, func(m pcp.Member) bool { return m.Name == name && host.IsConnected(m) }) {
 		err = errors.New("this member has no vote")
 	}
 	return err
@@ -97,13 +73,13 @@ func (j *joining) isMember(ctx context.Context) bool { return checkVote(ctx, j.R
 
 // hasData reports whether the configured data directory has files.
 func hasData(context.Context) bool {
-	cfg, err := readOwnConfig(ConfigFile)
-	return err == nil && cfg.Agent != nil && !isEmptyDirectory(cfg.Agent.DataDirectory)
+	cfg, err := host.ReadConfig(host.ConfigFile)
+	return err == nil && cfg.Agent != nil && !hostfs.IsEmptyDirectory(cfg.Agent.DataDirectory)
 }
 
 // enter has the local member admitted, unless it already votes.
 func (j *joining) enter(ctx context.Context) error {
-	cfg, err := readOwnConfig(ConfigFile)
+	cfg, err := host.ReadConfig(host.ConfigFile)
 	if err != nil {
 		return err
 	}
@@ -124,21 +100,21 @@ func (j *joining) enter(ctx context.Context) error {
 	if err != nil && votes(ctx) != nil {
 		return fmt.Errorf("%w\nThe members must be able to connect to %s", err, h.Address)
 	}
-	return Await(ctx, clusterTimeout, votes)
+	return dialog.Await(ctx, clusterTimeout, votes)
 }
 
 // awaitStandby waits until the local server streams. If its data directory is empty, it first builds the server with
 // pgproxy recover. It never rebuilds a server, because the command may be repeated long after it has succeeded.
 func (j *joining) awaitStandby(ctx context.Context) error {
-	cfg, err := readOwnConfig(ConfigFile)
+	cfg, err := host.ReadConfig(host.ConfigFile)
 	if err != nil {
 		return err
 	}
-	own := ownBackend(cfg)
+	own := host.OwnBackend(cfg)
 	if own.Name == "" {
-		return fmt.Errorf("%s lists no server of this host", ConfigFile)
+		return fmt.Errorf("%s lists no server of this host", host.ConfigFile)
 	}
-	local, err := LocalMember()
+	local, err := host.LocalMember()
 	if err != nil {
 		return err
 	}
@@ -149,9 +125,9 @@ func (j *joining) awaitStandby(ctx context.Context) error {
 		node, err := findNode(ctx, local, own.Name, own.Address)
 		switch {
 		case err != nil:
-		case node.Status == "up" && (node.Role == "primary" || isStreaming(node)) && exists(filepath.Join(cfg.Agent.DataDirectory, "PG_VERSION")):
+		case node.Status == "up" && (node.Role == "primary" || host.IsStreaming(node)) && hostfs.Exists(filepath.Join(cfg.Agent.DataDirectory, "PG_VERSION")):
 			return end()
-		case node.Status != "recovering" && isEmptyDirectory(cfg.Agent.DataDirectory) && !j.progress.Adopted:
+		case node.Status != "recovering" && hostfs.IsEmptyDirectory(cfg.Agent.DataDirectory) && !j.progress.Adopted:
 			started := false
 			if err = j.checkStillEmpty(ctx, cfg); err == nil {
 				_, err = local.Recover(ctx, own.Name, j.progress.InPlace, func(p pcp.Progress) error {
@@ -174,7 +150,7 @@ func (j *joining) awaitStandby(ctx context.Context) error {
 			deadline = time.Now().Add(clusterTimeout)
 		} else if time.Now().After(deadline) {
 			return errors.Join(end(), err)
-		} else if time.Until(deadline) < clusterTimeout-quietWait {
+		} else if time.Until(deadline) < clusterTimeout-dialog.QuietWait {
 			_ = show(pcp.Progress{Detail: "waiting: " + err.Error()}) // A closed terminal must not interrupt the plan.
 		}
 		if err := pause(ctx); err != nil {
@@ -196,7 +172,7 @@ func (j *joining) checkStillEmpty(ctx context.Context, cfg *configs.Config) erro
 		return err
 	}
 	for dir := range p.Needs.Tablespaces {
-		if dir = cmp.Or(cfg.Agent.Tablespaces[dir], dir); !isEmptyDirectory(dir) {
+		if dir = cmp.Or(cfg.Agent.Tablespaces[dir], dir); !hostfs.IsEmptyDirectory(dir) {
 			return fmt.Errorf("the primary has a tablespace in %s, which is not empty on this host", dir)
 		}
 	}

@@ -6,20 +6,23 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 )
 
 // checkExtensions returns an error if this host lacks a file of an extension that a database uses. It expects each
 // file next to that of plpgsql, and checks nothing if that is in an unknown place.
-func checkExtensions(s *Server, files map[string][]string) error {
-	prefix := filepath.Dir(resolved(s.BinDirectory))
+func checkExtensions(s *host.Server, files map[string][]string) error {
+	prefix := filepath.Dir(hostfs.Resolved(s.BinDirectory))
 	debian := strings.Replace(prefix, "/lib/postgresql/", "/share/postgresql/", 1)
 	lacks := func(file string) bool {
 		model := "plpgsql" + filepath.Ext(file)
-		found := glob(debian, "extension/"+model)
+		found := hostfs.Glob(debian, "extension/"+model)
 		for _, dir := range []string{"lib*/", "lib*/*/", "share/extension/", "share/*/extension/"} {
-			found = append(found, glob(prefix, dir+model)...)
+			found = append(found, hostfs.Glob(prefix, dir+model)...)
 		}
-		return len(found) > 0 && !slices.ContainsFunc(found, func(path string) bool { return exists(filepath.Join(filepath.Dir(path), file)) })
+		return len(found) > 0 && !slices.ContainsFunc(found, func(path string) bool { return hostfs.Exists(filepath.Join(filepath.Dir(path), file)) })
 	}
 	var missing []string
 	for _, name := range slices.Sorted(maps.Keys(files)) {

@@ -17,6 +17,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
@@ -40,9 +42,9 @@ type delivery struct {
 
 // prepareFiles converts the offer of a member into this host's files, and checks them. It writes nothing.
 func (j *joining) prepareFiles(ctx context.Context, o *invite.Offer) error {
-	relocate := strings.NewReplacer(filepath.Dir(o.Config.Path)+"/", ConfigDirectory+"/").Replace
+	relocate := strings.NewReplacer(filepath.Dir(o.Config.Path)+"/", host.ConfigDirectory+"/").Replace
 	text := []byte(relocate(string(o.Config.Content)))
-	theirs := configs.Parse(ConfigFile, text)
+	theirs := configs.Parse(host.ConfigFile, text)
 	if len(theirs.Faults) > 0 {
 		return fmt.Errorf("this host cannot use the configuration of %s; install the same release of pgproxy: %s", o.Member, theirs.Faults.Error())
 	}
@@ -52,7 +54,7 @@ func (j *joining) prepareFiles(ctx context.Context, o *invite.Offer) error {
 	}
 	if j.server != nil && j.adopted == nil { // The copy of the primary has the cluster's roles.
 		copied := *j.server
-		copied.Superuser = superuserIn(theirs.Config.Agent.Connect, copied.User)
+		copied.Superuser = host.SuperuserIn(theirs.Config.Agent.Connect, copied.User)
 		j.host.agent = j.host.agent.with("connect", copied.Connect())
 	}
 	file, err := j.host.configuration(text, theirs.Config)
@@ -79,7 +81,7 @@ func (j *joining) prepareFiles(ctx context.Context, o *invite.Offer) error {
 		return err
 	}
 	j.files.config = []byte(render(joinHeader, file))
-	own := configs.Parse(ConfigFile, j.files.config)
+	own := configs.Parse(host.ConfigFile, j.files.config)
 	if len(own.Faults) > 0 {
 		return fmt.Errorf("the configuration for this host would be invalid: %s", own.Faults.Error())
 	}
@@ -138,18 +140,18 @@ func checkListeners(cfg *configs.Config) error {
 // the primary's data directory, which also proves that the standby will be able to log in. It returns the
 // result of pgconf.TLSFiles.
 func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.ReplicationConfig) (tls map[string]string, err error) {
-	l := login{Login: readiness.Login{User: r.User, Database: "postgres"}, options: r.Options}
+	l := host.Login{Login: readiness.Login{User: r.User, Database: "postgres"}, Options: r.Options}
 	if content, sent := j.files.secrets[r.PasswordFile]; sent {
-		if l.password, err = secretfile.Parse(bytes.NewReader(content), r.PasswordFile); err != nil {
+		if l.Password, err = secretfile.Parse(bytes.NewReader(content), r.PasswordFile); err != nil {
 			return nil, err
 		}
 	}
-	conn, err := l.connect(ctx, replicationSource(&o.Preview))
+	conn, err := l.Connect(ctx, replicationSource(&o.Preview))
 	if err != nil {
 		return nil, fmt.Errorf("log in to the primary: %w", err)
 	}
 	defer conn.Close(ctx)
-	auto, err := readServerFile(ctx, conn, autoConf)
+	auto, err := readServerFile(ctx, conn, host.AutoConf)
 	if err != nil {
 		return nil, err
 	}
@@ -167,11 +169,11 @@ func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.
 		needed[path] = name
 	}
 	for _, path := range o.Postgres.SNIFiles {
-		needed[absoluteFrom(j.server.DataDirectory, path)] = "hosts_file"
+		needed[hostfs.AbsoluteFrom(j.server.DataDirectory, path)] = "hosts_file"
 	}
 	for path, name := range needed {
 		content, err := j.readOwnFile(path)
-		inData := isWithin(path, j.server.DataDirectory)
+		inData := hostfs.IsWithin(path, j.server.DataDirectory)
 		if err != nil && inData { // A base backup would bring the primary's file too.
 			content, err = readServerFile(ctx, conn, strings.TrimPrefix(path, j.server.DataDirectory+"/"))
 		}
@@ -191,7 +193,7 @@ func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.
 
 // readOwnFile returns a file of the local server, even if an earlier run has renamed its data directory.
 func (j *joining) readOwnFile(path string) (content []byte, err error) {
-	if data := j.server.DataDirectory; j.progress.Renamed != "" && isWithin(path, data) && isEmptyDirectory(data) {
+	if data := j.server.DataDirectory; j.progress.Renamed != "" && hostfs.IsWithin(path, data) && hostfs.IsEmptyDirectory(data) {
 		path = j.progress.Renamed + strings.TrimPrefix(path, data)
 	}
 	err = j.owner.As(func() (err error) {
@@ -215,7 +217,7 @@ func readServerFile(ctx context.Context, conn *pgconn.PgConn, name string) ([]by
 // them into the base backup.
 func (j *joining) writePostgres(context.Context) error {
 	// A former witness has the directory already, but installing PostgreSQL may have changed the user or its ID.
-	if err := giveDirectory(StateDirectory, j.owner); err != nil {
+	if err := hostfs.GiveDirectory(host.StateDirectory, j.owner); err != nil {
 		return err
 	}
 	// The other member chooses the paths, so they get no more than the rights of the server's user.
@@ -231,9 +233,9 @@ func explainPermission(err error) error {
 }
 
 func (j *joining) writePostgresFiles() error {
-	s, saved := j.server, agent.SavedConfiguration(StateDirectory)
+	s, saved := j.server, agent.SavedConfiguration(host.StateDirectory)
 	place := func(path string) (string, fs.FileMode) {
-		if isWithin(path, s.DataDirectory) {
+		if hostfs.IsWithin(path, s.DataDirectory) {
 			return saved + strings.TrimPrefix(path, s.DataDirectory), 0o700
 		}
 		return path, 0o755
@@ -243,13 +245,13 @@ func (j *joining) writePostgresFiles() error {
 	}
 	for _, dir := range j.files.directories {
 		target, mode := place(dir)
-		if err := makeOwnedDirectory(target, j.owner, mode); err != nil {
+		if err := hostfs.MakeOwnedDirectory(target, j.owner, mode); err != nil {
 			return err
 		}
 		// A file that only this host has would override the primary's settings.
-		for _, path := range j.owner.glob(target, "*.conf") {
-			if _, sent := j.files.postgres[path]; !sent && isWithin(path, filepath.Dir(s.ConfigFile)) {
-				if err := os.Rename(path, unusedName(path, beforeJoin)); err != nil {
+		for _, path := range j.owner.Glob(target, "*.conf") {
+			if _, sent := j.files.postgres[path]; !sent && hostfs.IsWithin(path, filepath.Dir(s.ConfigFile)) {
+				if err := os.Rename(path, hostfs.UnusedName(path, beforeJoin)); err != nil {
 					return err
 				}
 			}
@@ -266,62 +268,62 @@ func (j *joining) writePostgresFiles() error {
 
 // replaceFile writes a file and its directory. It keeps a copy of the version that it replaces. The
 // caller chooses whose rights apply (see Owner.As).
-func replaceFile(path string, content []byte, owner Owner, mode, directoryMode fs.FileMode) error {
-	path = resolved(path)
+func replaceFile(path string, content []byte, owner hostfs.Owner, mode, directoryMode fs.FileMode) error {
+	path = hostfs.Resolved(path)
 	old, err := os.ReadFile(path)
 	switch {
 	case err == nil && bytes.Equal(old, content):
 		return nil
 	case err == nil:
-		err = writeFile(unusedName(path, beforeJoin), old, owner, 0o600)
+		err = hostfs.Replace(hostfs.UnusedName(path, beforeJoin), old, owner, 0o600)
 	case errors.Is(err, fs.ErrNotExist):
-		err = makeOwnedDirectory(filepath.Dir(path), owner, directoryMode)
+		err = hostfs.MakeOwnedDirectory(filepath.Dir(path), owner, directoryMode)
 	}
 	if err != nil {
 		return err
 	}
-	return writeFile(path, content, owner, mode)
+	return hostfs.Replace(path, content, owner, mode)
 }
 
 // writeConfig installs pgproxy.yaml and the files that it refers to. It keeps an existing file outside pgproxy's
 // directory, such as the system's list of certificate authorities.
 func (j *joining) writeConfig(ctx context.Context) (err error) {
 	if j.server == nil {
-		if j.owner, err = ServiceOwner(ctx); err != nil {
+		if j.owner, err = host.ServiceOwner(ctx); err != nil {
 			return err
 		}
 	}
-	if err := forgetShared(StateDirectory); err != nil {
+	if err := host.ForgetShared(host.StateDirectory); err != nil {
 		return err
 	}
 	for path, content := range j.files.secrets {
 		write := func() error { return replaceFile(path, content, j.owner, 0o600, 0o755) }
 		switch {
-		case isWithin(path, ConfigDirectory):
+		case hostfs.IsWithin(path, host.ConfigDirectory):
 			j.progress.Delivered = append(j.progress.Delivered, path)
-			err = controller(path).As(func() error { return errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), write()) })
-		case !exists(path):
+			err = hostfs.Controller(path).As(func() error { return errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), write()) })
+		case !hostfs.Exists(path):
 			err = explainPermission(j.owner.As(write))
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if err := WriteFile(ConfigFile, j.files.config, Owner{GID: j.owner.GID}, j.files.configMode); err != nil {
+	if err := hostfs.WriteFile(host.ConfigFile, j.files.config, hostfs.Owner{GID: j.owner.GID}, j.files.configMode); err != nil {
 		return err
 	}
 	program, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	out, err := j.owner.Command(ctx, program, "check", "-c", ConfigFile).CombinedOutput()
+	out, err := j.owner.Command(ctx, program, "check", "-c", host.ConfigFile).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("pgproxy check: %w: %s", err, bytes.TrimSpace(out))
 	}
 	for line := range strings.Lines(string(out)) {
 		// The files in the data directory are missing only until the copy has been made.
 		temporary := strings.Contains(line, member.UsesSavedCopy) ||
-			j.server != nil && isWithin(j.server.ConfigFile, j.server.DataDirectory) && strings.Contains(line, " agent.config_file: ")
+			j.server != nil && hostfs.IsWithin(j.server.ConfigFile, j.server.DataDirectory) && strings.Contains(line, " agent.config_file: ")
 		if strings.HasPrefix(line, "warning: ") && !temporary {
 			j.Printf("      %s", line)
 		}

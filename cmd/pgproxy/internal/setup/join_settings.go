@@ -9,11 +9,11 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
-
-const autoConf = "postgresql.auto.conf"
 
 // hostSettings describe a host and not the cluster, so a joining host keeps its own values.
 var hostSettings = []string{
@@ -22,19 +22,19 @@ var hostSettings = []string{
 }
 
 // ownSettings returns this host's values of hostSettings. It omits a certificate that does not exist.
-func ownSettings(ctx context.Context, s *Server) map[string]string {
+func ownSettings(ctx context.Context, s *host.Server) map[string]string {
 	own := map[string]string{}
 	for _, name := range hostSettings {
 		value, err := s.Setting(ctx, name)
 		if err != nil { // There is no data directory, or this version lacks the setting.
-			value = s.fileSetting(name)
+			value = s.FileSetting(name)
 		}
 		if value != "" {
 			own[name] = value
 		}
 	}
 	for _, name := range []string{"ssl_cert_file", "ssl_key_file"} {
-		if own[name] == "" || !exists(absoluteFrom(s.DataDirectory, own[name])) {
+		if own[name] == "" || !hostfs.Exists(hostfs.AbsoluteFrom(s.DataDirectory, own[name])) {
 			delete(own, "ssl_cert_file")
 			delete(own, "ssl_key_file")
 		}
@@ -45,7 +45,7 @@ func ownSettings(ctx context.Context, s *Server) map[string]string {
 	}
 	// A path in the data directory would be wrong as soon as an operator moves that directory.
 	for _, name := range []string{"data_directory", "hba_file", "ident_file"} {
-		if isWithin(own[name], s.DataDirectory) && isWithin(s.ConfigFile, s.DataDirectory) {
+		if hostfs.IsWithin(own[name], s.DataDirectory) && hostfs.IsWithin(s.ConfigFile, s.DataDirectory) {
 			delete(own, name)
 		}
 	}
@@ -55,7 +55,7 @@ func ownSettings(ctx context.Context, s *Server) map[string]string {
 // A translation converts the configuration files of the primary into those of this host.
 type translation struct {
 	primary *invite.Postgres
-	server  *Server
+	server  *host.Server
 	own     map[string]string // this host's values of hostSettings
 	address netip.Addr
 
@@ -74,7 +74,7 @@ func (t *translation) preferInstalledCertificate(auto []byte) {
 	delete(without.own, "ssl_cert_file")
 	delete(without.own, "ssl_key_file")
 	_, err := without.convert(auto) // The caller's own conversion reports an error.
-	if files := pgconf.TLSFiles(without.values, t.server.DataDirectory); err == nil && exists(files["ssl_cert_file"]) && exists(files["ssl_key_file"]) {
+	if files := pgconf.TLSFiles(without.values, t.server.DataDirectory); err == nil && hostfs.Exists(files["ssl_cert_file"]) && hostfs.Exists(files["ssl_key_file"]) {
 		t.own = without.own
 	}
 }
@@ -113,8 +113,8 @@ func (t *translation) convert(auto []byte) (map[string]invite.File, error) {
 		}
 	}
 	all[t.server.ConfigFile] = main
-	path := filepath.Join(t.server.DataDirectory, autoConf)
-	all[path], converted[path] = invite.File{Path: filepath.Join(t.primary.DataDirectory, autoConf), Mode: 0o600, Content: auto}, false
+	path := filepath.Join(t.server.DataDirectory, host.AutoConf)
+	all[path], converted[path] = invite.File{Path: filepath.Join(t.primary.DataDirectory, host.AutoConf), Mode: 0o600, Content: auto}, false
 	var err error
 	t.values, err = files.Settings(t.server.ConfigFile, path)
 	return all, err
@@ -172,7 +172,7 @@ func (t *translation) localPath(path string) string {
 		if t.own[name] == "" {
 			return filepath.Join(ours, standard)
 		}
-		return absoluteFrom(t.server.DataDirectory, t.own[name])
+		return hostfs.AbsoluteFrom(t.server.DataDirectory, t.own[name])
 	}
 	switch {
 	case path == t.primary.ConfigFile:
@@ -183,9 +183,9 @@ func (t *translation) localPath(path string) string {
 		return ownFile("ident_file", "pg_ident.conf")
 	case path == filepath.Join(t.primary.DataDirectory, invite.HostsFile): // Debian leaves it there too.
 		return filepath.Join(t.server.DataDirectory, invite.HostsFile)
-	case isWithin(path, theirs):
+	case hostfs.IsWithin(path, theirs):
 		return ours + strings.TrimPrefix(path, theirs)
-	case isWithin(path, t.primary.DataDirectory):
+	case hostfs.IsWithin(path, t.primary.DataDirectory):
 		return t.server.DataDirectory + strings.TrimPrefix(path, t.primary.DataDirectory)
 	}
 	return path

@@ -9,19 +9,21 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/setuptest"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 )
 
 func TestCheckSite(t *testing.T) {
 	labeled := &invite.Preview{Sites: map[string]string{"h1": "east", "h2": "east", "h3": "west"}}
-	wantError(t, "no sites", checkSite(&invite.Preview{}, ""), "")
-	wantError(t, "a new site", checkSite(labeled, "north"), "")
-	wantError(t, "only the cluster", checkSite(labeled, ""), "(east, west); name this host's with --site")
-	wantError(t, "another spelling", checkSite(labeled, "East"), "only in case")
-	wantError(t, "only the host", checkSite(&invite.Preview{}, "east"), "a site on every member")
-	wantError(t, "DRBD", checkSite(&invite.Preview{Backends: []invite.Backend{{Storage: "drbd"}}}, "east"), "DRBD")
-	wantError(t, "invalid name", Role{Name: "h2", Site: "a b"}.Validate(), "site")
+	setuptest.WantError(t, "no sites", checkSite(&invite.Preview{}, ""), "")
+	setuptest.WantError(t, "a new site", checkSite(labeled, "north"), "")
+	setuptest.WantError(t, "only the cluster", checkSite(labeled, ""), "(east, west); name this host's with --site")
+	setuptest.WantError(t, "another spelling", checkSite(labeled, "East"), "only in case")
+	setuptest.WantError(t, "only the host", checkSite(&invite.Preview{}, "east"), "a site on every member")
+	setuptest.WantError(t, "DRBD", checkSite(&invite.Preview{Backends: []invite.Backend{{Storage: "drbd"}}}, "east"), "DRBD")
+	setuptest.WantError(t, "invalid name", Role{Name: "h2", Site: "a b"}.Validate(), "site")
 }
 
 // TestJoinAtSite checks the site and the virtual IPs of a host that joins through h1 at east.
@@ -58,11 +60,11 @@ func TestJoinAtSite(t *testing.T) {
 		n := newcomer{name: "new", site: tc.site, address: ip, members: []netip.Addr{ip}, networks: []network{{netip.PrefixFrom(ip, 24), "ens3"}}}
 		n.backend, n.agent = Role{Name: n.name}.entry(n.withPortOf(":5432")), mapping{}.with("data_directory", "/ours")
 		if err := n.chooseVIP(p, tc.option); err != nil {
-			wantError(t, fmt.Sprint(tc), err, tc.want)
+			setuptest.WantError(t, fmt.Sprint(tc), err, tc.want)
 			continue
 		}
-		file, err := n.configuration(text, configs.Parse(ConfigFile, text).Config)
-		f := configs.Parse(ConfigFile, []byte(render(joinHeader, file)))
+		file, err := n.configuration(text, configs.Parse(host.ConfigFile, text).Config)
+		f := configs.Parse(host.ConfigFile, []byte(render(joinHeader, file)))
 		if err != nil || len(f.Faults) > 0 {
 			t.Fatalf("%v: %v %v", tc, err, f.Faults)
 		}
@@ -100,25 +102,25 @@ func TestCheckDistance(t *testing.T) {
 			took, left = left[0]*time.Millisecond, left[1:]
 			return took, nil
 		})
-		wantError(t, fmt.Sprint(tc), err, tc.want)
+		setuptest.WantError(t, fmt.Sprint(tc), err, tc.want)
 	}
 }
 
 func TestDistanceWithLeaderLease(t *testing.T) {
 	p := &invite.Preview{Lease: time.Second, Heartbeat: 200 * time.Millisecond, LeaderLease: 50 * time.Millisecond, Members: []invite.Member{{State: "leader"}}}
 	err := checkDistance(t.Context(), p, func(context.Context, string, time.Duration) (time.Duration, error) { return 40 * time.Millisecond, nil })
-	wantError(t, "a round trip of 40 ms", err, "half of watchdog.leader_lease (50ms)")
+	setuptest.WantError(t, "a round trip of 40 ms", err, "half of watchdog.leader_lease (50ms)")
 }
 
 // TestSourceAtSite checks that the responding member needs only those virtual IPs of the host's site that --vip lacks.
 func TestSourceAtSite(t *testing.T) {
 	const address = "10.78.0.100/24"
-	theirs := configs.Parse(ConfigFile, []byte(memberFile)).Config
+	theirs := configs.Parse(host.ConfigFile, []byte(memberFile)).Config
 	o := &invite.Offer{Postgres: &invite.Postgres{}, Preview: invite.Preview{VIPs: []string{address}, VIPSites: map[string]string{address: "west"}}}
-	j := &joining{server: &Server{}, host: newcomer{site: "north", networks: []network{{netip.MustParsePrefix("10.78.0.12/24"), "eth0"}}}}
-	wantError(t, "another site", j.checkSource(o, theirs), "")
+	j := &joining{server: &host.Server{}, host: newcomer{site: "north", networks: []network{{netip.MustParsePrefix("10.78.0.12/24"), "eth0"}}}}
+	setuptest.WantError(t, "another site", j.checkSource(o, theirs), "")
 	j.host.site = "west"
-	wantError(t, "without --vip", j.checkSource(o, theirs), "does not have the virtual IP")
+	setuptest.WantError(t, "without --vip", j.checkSource(o, theirs), "does not have the virtual IP")
 	j.host.vip = mapping{}.with("address", address)
-	wantError(t, "with --vip", j.checkSource(o, theirs), "")
+	setuptest.WantError(t, "with --vip", j.checkSource(o, theirs), "")
 }

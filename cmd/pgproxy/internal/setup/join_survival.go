@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -12,15 +13,15 @@ import (
 
 // currentCluster asks the local member for the fields that survival reads. The token may have expired long ago.
 func (j *joining) currentCluster(ctx context.Context) (*invite.Preview, error) {
-	cfg, err := readOwnConfig(ConfigFile)
+	cfg, err := host.ReadConfig(host.ConfigFile)
 	if err != nil {
 		return nil, err
 	}
-	rules, err := failoverInEffect(ConfigFile)
+	rules, err := host.FailoverInEffect(host.ConfigFile)
 	if err != nil {
 		return nil, err
 	}
-	local, err := LocalMember()
+	local, err := host.LocalMember()
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +40,7 @@ func (j *joining) currentCluster(ctx context.Context) (*invite.Preview, error) {
 		p.Backends = append(p.Backends, invite.Backend{Name: n.Name, Agent: n.Name}) // Init and join name a server after its member.
 	}
 	p.Needs.SyncNames = j.syncNames
-	if i := slices.IndexFunc(status.Nodes, isSynchronous); i >= 0 && rules.Rule() == nil {
+	if i := slices.IndexFunc(status.Nodes, host.IsSynchronous); i >= 0 && rules.Rule() == nil {
 		p.Needs.SyncNames = status.Nodes[i].Name
 	}
 	return p, nil

@@ -11,18 +11,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/setuptest"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
-
-// wantError checks that err contains the text, or is nil if the text is empty.
-func wantError(t *testing.T, name string, err error, text string) {
-	t.Helper()
-	if (err == nil) != (text == "") || err != nil && !strings.Contains(err.Error(), text) {
-		t.Errorf("%s: got the error %v, want %q", name, err, text)
-	}
-}
 
 const memberFile = `name: h1
 listen: {address: "10.77.0.11:9999", read_only: "*:9998"}
@@ -40,7 +34,7 @@ vip:
 `
 
 func TestJoinConfiguration(t *testing.T) {
-	theirs := configs.Parse(ConfigFile, []byte(memberFile)).Config
+	theirs := configs.Parse(host.ConfigFile, []byte(memberFile)).Config
 	for _, name := range []string{"h2", "null", "007", "on"} {
 		for _, address := range []string{"10.77.0.12", "10.78.0.12", "fd00::12"} {
 			for _, witness := range []bool{false, true} {
@@ -51,7 +45,7 @@ func TestJoinConfiguration(t *testing.T) {
 				}
 				file, err := n.configuration([]byte(memberFile), theirs)
 				text := []byte(render(joinHeader, file))
-				f := configs.Parse(ConfigFile, text)
+				f := configs.Parse(host.ConfigFile, text)
 				if err != nil || len(f.Faults) > 0 {
 					t.Fatalf("%v %v\n%s", err, f.Faults, text)
 				}
@@ -165,15 +159,15 @@ func TestAdoptionChecks(t *testing.T) {
 
 func TestUpdateChecksSource(t *testing.T) {
 	source := func(string) (netip.Addr, error) { return netip.MustParseAddr("10.77.0.11"), nil }
-	wantError(t, "listed", checkSource([]string{"10.77.0.21", "10.77.0.11"}, "", source), "")
-	wantError(t, "secondary address", checkSource([]string{"10.77.0.21"}, "", source), "other_addresses")
+	setuptest.WantError(t, "listed", checkSource([]string{"10.77.0.21", "10.77.0.11"}, "", source), "")
+	setuptest.WantError(t, "secondary address", checkSource([]string{"10.77.0.21"}, "", source), "other_addresses")
 }
 
 func TestRoleValidate(t *testing.T) {
-	wantError(t, "defaults", Role{Name: "h2", Weight: 1, FailoverPriority: 1, Synchronous: true}.Validate(), "")
-	wantError(t, "no name", Role{}.Validate(), "name")
-	wantError(t, "weight", Role{Name: "h2", Weight: -1}.Validate(), "weight")
-	wantError(t, "priority", Role{Name: "h2", FailoverPriority: -1}.Validate(), "failover_priority")
+	setuptest.WantError(t, "defaults", Role{Name: "h2", Weight: 1, FailoverPriority: 1, Synchronous: true}.Validate(), "")
+	setuptest.WantError(t, "no name", Role{}.Validate(), "name")
+	setuptest.WantError(t, "weight", Role{Name: "h2", Weight: -1}.Validate(), "weight")
+	setuptest.WantError(t, "priority", Role{Name: "h2", FailoverPriority: -1}.Validate(), "failover_priority")
 }
 
 // TestTranslateBetweenLayouts converts the files of each layout into those of each layout.
@@ -192,13 +186,13 @@ func TestTranslateBetweenLayouts(t *testing.T) {
 			if to.data != to.conf {
 				own["data_directory"], own["hba_file"] = to.data, to.conf+"/pg_hba.conf"
 			}
-			tr := translation{primary: primary, own: own, address: netip.MustParseAddr("10.77.0.12"), server: &Server{DataDirectory: to.data, ConfigFile: to.conf + "/postgresql.conf"}}
+			tr := translation{primary: primary, own: own, address: netip.MustParseAddr("10.77.0.12"), server: &host.Server{DataDirectory: to.data, ConfigFile: to.conf + "/postgresql.conf"}}
 			files, err := tr.convert([]byte("listen_addresses = '10.77.0.11'\n"))
 			if err != nil {
 				t.Fatal(err)
 			}
 			got := map[string]string{}
-			for _, path := range []string{to.conf + "/postgresql.conf", to.conf + "/conf.d/a.conf", to.data + "/" + autoConf} {
+			for _, path := range []string{to.conf + "/postgresql.conf", to.conf + "/conf.d/a.conf", to.data + "/" + host.AutoConf} {
 				for line := range strings.SplitSeq(string(files[path].Content), "\n") {
 					if name, value := pgconf.ParseLine(line); name != "" {
 						got[name] = value
@@ -236,8 +230,8 @@ func TestUnusedCluster(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		wantError(t, extra, checkUnusedFiles(&Server{DataDirectory: dir}), want)
-		wantError(t, "other files", checkUnusedFiles(&Server{DataDirectory: filepath.Join(dir, "base")}), "not a complete data directory")
+		setuptest.WantError(t, extra, checkUnusedFiles(&host.Server{DataDirectory: dir}), want)
+		setuptest.WantError(t, "other files", checkUnusedFiles(&host.Server{DataDirectory: filepath.Join(dir, "base")}), "not a complete data directory")
 	}
 }
 
@@ -266,13 +260,13 @@ func TestCheckPlace(t *testing.T) {
 				{Name: "h1", Address: "10.77.0.11:5432", Agent: "h1"}, {Name: "h2", Address: "10.77.0.12:5432", Agent: "h2"}, {Name: "far", Address: "10.77.0.50:5432"},
 			},
 		}
-		wantError(t, c.name+" at "+c.address, checkPlace(p, c.name, netip.MustParseAddr(c.address), c.major), c.want)
+		setuptest.WantError(t, c.name+" at "+c.address, checkPlace(p, c.name, netip.MustParseAddr(c.address), c.major), c.want)
 	}
 }
 
 func TestCheckResources(t *testing.T) {
-	wantError(t, "small", checkSpace(map[string]uint64{t.TempDir(): 1}), "")
-	wantError(t, "huge", checkSpace(map[string]uint64{t.TempDir(): 1 << 60}), "are free")
-	wantError(t, "built-in locales", checkLocales(t.Context(), "C", "POSIX", ""), "")
-	wantError(t, "unknown locale", checkLocales(t.Context(), "C", "xx_YY.UTF-8"), "xx_YY")
+	setuptest.WantError(t, "small", checkSpace(map[string]uint64{t.TempDir(): 1}), "")
+	setuptest.WantError(t, "huge", checkSpace(map[string]uint64{t.TempDir(): 1 << 60}), "are free")
+	setuptest.WantError(t, "built-in locales", checkLocales(t.Context(), "C", "POSIX", ""), "")
+	setuptest.WantError(t, "unknown locale", checkLocales(t.Context(), "C", "xx_YY.UTF-8"), "xx_YY")
 }
