@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"sync/atomic"
 	"syscall"
@@ -63,6 +64,8 @@ type node struct {
 
 // open opens the files in data_dir and starts Raft.
 func (w *Watchdog) open(in *listener) (n *node, err error) {
+	// bbolt maps raft.db into memory, so a truncated file causes SIGBUS.
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		// bbolt panics on corrupt pages, so report a panic as an error in data_dir.
 		if r := recover(); r != nil {
