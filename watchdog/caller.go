@@ -114,7 +114,7 @@ func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, i
 	case len(data) > maxResponse:
 		return fmt.Errorf("call %s on %s: response exceeds %d bytes", verb, nameOf(to), maxResponse)
 	case answer.StatusCode != http.StatusOK:
-		var e callError
+		e := callError{status: answer.StatusCode}
 		if json.Unmarshal(data, &e) != nil || e.Text == "" {
 			e.Text = answer.Status
 		}
@@ -130,6 +130,8 @@ func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, i
 type callError struct {
 	Text string `json:"error"`
 	Code string `json:"code,omitempty"` // key in codedErrors, or empty
+
+	status int // HTTP status of the response
 }
 
 // Error implements error.

@@ -53,7 +53,7 @@ func (w *Watchdog) CancelElsewhere(ctx context.Context, pid uint32, secret []byt
 }
 
 // cancelOnMember forwards a cancel request to one member and reports whether that member knew the key. Errors
-// are ignored: an older version does not support the call, and a member that is down has no sessions.
+// are ignored, because a member that is down has no sessions.
 func (w *Watchdog) cancelOnMember(ctx context.Context, s raft.Server, q cancelRequest) bool {
 	v, _ := w.cancelSlots.LoadOrStore(nameOf(s.ID), make(chan struct{}, maxCancels))
 	slots := v.(chan struct{})

@@ -51,6 +51,7 @@
 //	followHosts                 the published hosts      the cluster state  ctx ends
 //	watchMembers                joining, member lists    a timer            ctx ends
 //	watchIdentities             takeovers of others      a timer            ctx ends
+//	watchReleases               earlier releases         a timer            the level is cluster.MinFormat
 //	watchSurvivors              the hosts that are on    a timer            ctx ends
 //	watchPartner                watchdog.two_hosts       a timer            ctx ends
 //	fencer.start                one run of the agent     watchPartner       it is done or canceled

@@ -21,8 +21,8 @@ import (
 
 const (
 	maxGuests = 8 // requests of guests that one member handles concurrently
-	// formatWait is how long a new cluster may take to reach the format level of its members.
-	formatWait = 5 * time.Second
+	// readyWait is how long a new cluster may take to elect its leader.
+	readyWait = 5 * time.Second
 )
 
 // NewToken returns a join token that expires after ttl, and the address at which a host can present it.
@@ -30,7 +30,7 @@ func (w *Watchdog) NewToken(ctx context.Context, ttl time.Duration) (t invite.To
 	if w.cfg.standalone() {
 		return t, "", errors.New("this member is standalone: its configuration has no watchdog section")
 	}
-	if err := w.awaitClaims(ctx); err != nil {
+	if err := w.awaitReady(ctx); err != nil {
 		return t, "", err
 	}
 	return invite.NewToken(w.deps.Identity.TokenKeys()[0], time.Now().Add(ttl)), w.addressForGuests(), nil
@@ -51,25 +51,15 @@ func (w *Watchdog) addressForGuests() string {
 	return own.Address
 }
 
-// awaitClaims waits until the cluster state can record claims.
-func (w *Watchdog) awaitClaims(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, formatWait)
+// awaitReady waits until this member has caught up with a leader.
+func (w *Watchdog) awaitReady(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, readyWait)
 	defer cancel()
 	select {
 	case <-w.ready:
+		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("%w: %s has not caught up with a leader", invite.ErrUnavailable, w.deps.Name)
-	}
-	for {
-		changed := w.Changed()
-		if w.State().Format >= cluster.Release101 {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return invite.ErrOldCluster
-		}
 	}
 }
 
@@ -106,7 +96,7 @@ func (w *Watchdog) handleGuest(ctx context.Context, token invite.Token, q invite
 	if err := checkGuest(q); err != nil {
 		return invite.Offer{}, err
 	}
-	if err := w.awaitClaims(ctx); err != nil {
+	if err := w.awaitReady(ctx); err != nil {
 		return invite.Offer{}, err
 	}
 	claim := cluster.Claim{

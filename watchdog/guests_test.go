@@ -64,10 +64,6 @@ func (g *loopbackGroup) startGuest(h invite.Host) *member {
 	return m
 }
 
-func (g *loopbackGroup) raiseFormat() {
-	g.members["h1"].propose(cluster.Command{Kind: cluster.KindFormat, At: time.Now(), Format: cluster.Release101})
-}
-
 func (g *loopbackGroup) token(ttl time.Duration) invite.Token {
 	g.t.Helper()
 	token, _, err := g.members["h1"].NewToken(g.t.Context(), ttl)
@@ -111,7 +107,7 @@ func (g *loopbackGroup) expect(want error, via string, token invite.Token, op in
 func TestTokenAdmitsOneHost(t *testing.T) {
 	t.Parallel()
 	g := newLoopbackGroup(t, "h1", "h2", "h3")
-	g.raiseFormat()
+	g.leader()
 	token, foreign := g.token(time.Hour), invite.NewToken([]byte("another cluster"), time.Now().Add(time.Hour))
 	rivals := []invite.Host{g.newHost("h4"), g.newHost("h4"), g.newHost("h5")}
 	for _, op := range []invite.Operation{invite.OpPreview, invite.OpClaim, invite.OpAdmit} {
@@ -162,7 +158,7 @@ func TestTokenAdmitsOneHost(t *testing.T) {
 func TestTokenReplacesOnlyALostMember(t *testing.T) {
 	t.Parallel()
 	g := newLoopbackGroup(t, "h1")
-	g.raiseFormat()
+	g.leader()
 	// Two hosts claim the name h3 with different tokens while it is free.
 	h2, first, second := g.newHost("h2"), g.newHost("h3"), g.newHost("h3")
 	first.Witness = true
@@ -184,12 +180,7 @@ func TestTokenReplacesOnlyALostMember(t *testing.T) {
 func TestGuestsAreNotMembers(t *testing.T) {
 	t.Parallel()
 	g := newLoopbackGroup(t, "h1")
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if _, _, err := g.leader().NewToken(ctx, time.Hour); !errors.Is(err, invite.ErrOldCluster) {
-		t.Errorf("token for a cluster of an earlier release: %v", err)
-	}
-	g.raiseFormat()
+	g.leader()
 	dial := func(protocols ...string) *tls.Conn {
 		c, err := tls.Dial("tcp", g.cfg.Members[0].Address, &tls.Config{NextProtos: protocols, InsecureSkipVerify: true})
 		if err != nil {
@@ -221,7 +212,7 @@ func TestGuestsAreNotMembers(t *testing.T) {
 func TestPreviewHasNoSecrets(t *testing.T) {
 	t.Parallel()
 	g := newLoopbackGroup(t, "h1")
-	g.raiseFormat()
+	g.leader()
 	h1 := g.leader()
 	h1.propose(configure("a"))
 	epoch := h1.propose(adopt("a")).Epoch

@@ -17,10 +17,9 @@ const strandedTTL = discoverTimeout + 2*discoverInterval
 
 // helloRequest is the body of the "hello" call, which requests another member's memberInfo.
 type helloRequest struct {
-	// Stranded is true if the caller belongs to a cluster but has lost contact with the leader. Older
-	// versions never set it.
+	// Stranded is true if the caller belongs to a cluster but has lost contact with the leader.
 	Stranded bool `json:"stranded,omitempty"`
-	// ID and Address are the caller's Raft server ID and host:port. Older versions omit them.
+	// ID and Address are the caller's Raft server ID and host:port.
 	ID      string `json:"id,omitempty"`
 	Address string `json:"address,omitempty"`
 }

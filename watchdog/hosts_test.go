@@ -37,7 +37,6 @@ func grown(t *testing.T, names ...string) *group {
 		m.deps.StartWait = time.Minute
 		if m == first {
 			m.start()
-			g.leader().propose(cluster.Command{Kind: cluster.KindFormat, Format: cluster.Format})
 			m.propose(configure("a", "b"))
 			m.propose(adopt("a"))
 		} else {

@@ -140,12 +140,12 @@ func (w *Watchdog) newLeadership(n *node, over <-chan struct{}, end context.Canc
 }
 
 // run performs the leader's work until ctx ends. It first commits a raft.Barrier, so that the cluster state
-// includes everything that earlier leaders committed. Until then, this member grants no leases and handles no
-// calls as the leader.
+// includes everything that earlier leaders committed, and raises a low format level. Until then, this member grants
+// no leases and handles no calls as the leader.
 func (l *leadership) run(ctx context.Context) {
 	defer l.wg.Wait()
 	l.wg.Go(func() { l.watchDisk(ctx) })
-	if !l.canWrite(ctx) {
+	if !l.canWrite(ctx) || !l.reachMinFormat(ctx) {
 		return
 	}
 	w := l.w

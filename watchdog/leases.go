@@ -36,7 +36,7 @@ type leaseResponse struct {
 	// then run test writes of its own.
 	WritesFail bool `json:"writes_fail,omitempty"`
 
-	// Lease is the leader's watchdog.lease, or 0 if the leader runs an older version.
+	// Lease is the leader's watchdog.lease.
 	Lease time.Duration `json:"lease,omitempty"`
 
 	// InDoubt is true if Grant does not name the primary because of primaryInDoubt.
@@ -46,7 +46,7 @@ type leaseResponse struct {
 	Voter bool `json:"voter,omitempty"`
 
 	// Primary is the newest successful probe of the primary that any member has reported. It is nil if there
-	// is none, or if the leader runs an older version.
+	// is none.
 	Primary *primaryProbe `json:"primary,omitempty"`
 }
 

@@ -33,7 +33,7 @@ func (l *leadership) runMarks(ctx context.Context) {
 		}
 		marks.Lease = longest
 		var err error
-		if c := (cluster.Command{Kind: cluster.KindMarks, At: time.Now(), Expect: s.Epoch, Marks: &marks}); c.Known(s) && !marks.Equal(s.Marks) {
+		if c := (cluster.Command{Kind: cluster.KindMarks, At: time.Now(), Expect: s.Epoch, Marks: &marks}); !marks.Equal(s.Marks) {
 			if _, err = l.w.ProposeLeading(ctx, c); err != nil {
 				l.w.log.Debug("watchdog: cannot record the lease length and the WAL positions; retrying", "err", err)
 			}

@@ -15,7 +15,6 @@ func TestLeaseOfEarlierLeader(t *testing.T) {
 		long := g.members["h1"]
 		long.tune = func(c *Config) { c.Lease = 3 * time.Second }
 		leader := g.lease()
-		leader.propose(cluster.Command{Kind: cluster.KindFormat, At: time.Now(), Format: cluster.Format})
 		for range 40 {
 			if time.Sleep(100 * time.Millisecond); long.Left("a") <= 0 {
 				t.Fatalf("h1 has not renewed the lease from %s in time", leader.name)

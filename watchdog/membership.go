@@ -31,13 +31,14 @@ type memberInfo struct {
 	Empty   bool               `json:"empty,omitempty"`   // the member has never been part of a cluster
 	Members string             `json:"members"`           // configured members, as formatted by memberList
 	Leader  raft.ServerAddress `json:"leader,omitempty"`
+	// Format is the highest format level that the member can read. Releases before 1.6.0 omit it.
+	Format int `json:"format,omitempty"`
 
-	// Epoch, Primary and Timeline come from the member's cluster state. Older versions omit them.
+	// Epoch, Primary and Timeline come from the member's cluster state.
 	Epoch    uint64 `json:"epoch,omitempty"`
 	Primary  string `json:"primary,omitempty"`
 	Timeline uint32 `json:"timeline,omitempty"`
 
-	// Older versions also omit the following fields.
 	Identity *takeover.Identity `json:"identity,omitempty"` // nil if Empty is true
 	Boot     string             `json:"boot,omitempty"`     // random ID of the member's process
 	TwoHosts takeover.Mode      `json:"two_hosts,omitempty"`
@@ -59,7 +60,7 @@ type joinRequest struct {
 func (w *Watchdog) info() (memberInfo, error) {
 	n, s := w.node.Load(), w.State()
 	h := memberInfo{
-		ID: n.id, Empty: n.empty(), Members: w.config().memberList(), Leader: w.leaderAddress(),
+		ID: n.id, Empty: n.empty(), Members: w.config().memberList(), Leader: w.leaderAddress(), Format: cluster.Format,
 		Epoch: s.Epoch, Primary: s.Primary, Timeline: s.Timeline,
 	}
 	if !h.Empty {

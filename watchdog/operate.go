@@ -13,8 +13,7 @@ type operateRequest struct {
 	Order json.RawMessage `json:"order,omitempty"`
 }
 
-// Operate forwards an operator's query or command to the given member and returns its response. Members that
-// run the first release do not support this call.
+// Operate forwards an operator's query or command to the given member and returns its response.
 func (w *Watchdog) Operate(ctx context.Context, member, verb string, order json.RawMessage) (json.RawMessage, error) {
 	n := w.node.Load()
 	if n == nil {

@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
 func TestOnlyThePrimaryContinues(t *testing.T) {
@@ -92,7 +91,6 @@ func (m *member) lead() {
 func (m *member) continuesAlone() {
 	m.g.t.Helper()
 	m.g.until(m.name+" has taken over", func() bool { return len(m.State().Takeovers) > 0 })
-	m.propose(cluster.Command{Kind: cluster.KindFormat, Format: cluster.Format})
 }
 
 func TestPrimaryContinuesAfterThePartnersDiskFails(t *testing.T) {

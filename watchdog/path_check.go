@@ -18,8 +18,7 @@ import (
 // A link's pings are small and use an open connection, so they pass a firewall that admits no new connection, and a
 // switch that drops large frames. The check of the path does what a new client does instead.
 
-// padding is a header that fills more than a jumbo frame. A member of an earlier release reads it, and responds
-// without one.
+// padding is a header that fills more than a jumbo frame.
 var padding = "Padding: " + strings.Repeat("x", 10<<10) + "\r\n\r\n"
 
 // respondPadded handles the request of exchangePadded. It writes the response at once, because net/http would split it.

@@ -183,11 +183,8 @@ func (w *Watchdog) refuseOtherClusters(calls http.Handler) http.Handler {
 
 // relation compares this member's cluster with that of the member that sent h.
 func (w *Watchdog) relation(n *node, h memberInfo) takeover.Relation {
-	switch {
-	case h.Empty || n.empty():
+	if h.Identity == nil || n.empty() {
 		return takeover.Unrelated
-	case h.Identity == nil: // an earlier release, whose cluster has had no takeover
-		return takeover.Meet(w.identity(n), takeover.Identity{Cluster: h.Cluster})
 	}
 	return takeover.Meet(w.identity(n), *h.Identity)
 }

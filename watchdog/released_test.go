@@ -99,20 +99,25 @@ func testReleasedStateIsRaised(t *testing.T, r release) {
 	}
 }
 
-// TestReleasedDataDirsOpen starts three members on the released version's files.
+// TestReleasedDataDirsOpen starts three members on the released version's files. Their leader only raises the level.
 func TestReleasedDataDirsOpen(t *testing.T) { forEachRelease(t, testReleasedDataDirsOpen) }
 
 func testReleasedDataDirsOpen(t *testing.T, r release) {
 	states := r.states(t)
-	want := states[len(states)-1]
+	stored, err := cluster.DecodeState(states[len(states)-1])
+	if err != nil {
+		t.Fatal(err)
+	}
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, r.members...)
-		for i, name := range r.members {
-			g.cfg.Members[i].Address = fmt.Sprintf(r.address, i+1)
-			r.unpackRaftDB(t, name, g.members[name].dir)
-		}
+		g := r.group(t)
 		g.start()
-		g.leader()
+		events := g.leader().State().Events
+		raise := raiseToMinFormat()
+		raise.At = events[len(events)-1].At
+		raised, err := cluster.Apply(stored, raise)
+		if err != nil {
+			t.Fatal(err)
+		}
 		for name, m := range g.members {
 			g.until(name+" has applied the log", func() bool {
 				select {
@@ -122,11 +127,22 @@ func testReleasedDataDirsOpen(t *testing.T, r release) {
 					return false
 				}
 			})
-			if got := encodeState(t, m.State()); !bytes.Equal(got, want) {
+			raised.Marks = m.State().Marks // The new leader records its lease.
+			if got, want := encodeState(t, m.State()), encodeState(t, &raised); !bytes.Equal(got, want) {
 				t.Errorf("state of %s:\n got %s\nwant %s", name, got, want)
 			}
 		}
 	})
+}
+
+// group returns the stopped members of the release, with their files.
+func (r release) group(t *testing.T) *group {
+	g := newGroup(t, r.members...)
+	for i, name := range r.members {
+		g.cfg.Members[i].Address = fmt.Sprintf(r.address, i+1)
+		r.unpackRaftDB(t, name, g.members[name].dir)
+	}
+	return g
 }
 
 // newTestFSM returns a state machine with an empty state.

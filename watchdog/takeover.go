@@ -176,14 +176,14 @@ func (w *Watchdog) takeoverChange(t cluster.Takeover, why *cause.Cause, check fu
 	}
 }
 
-// situation returns this member's knowledge, based on the whole Raft log of n.
+// situation returns this member's knowledge, based on the whole Raft log of n. Its state has at least cluster.MinFormat.
 func (w *Watchdog) situation(n *node) (takeover.Situation, error) {
 	state, _, err := n.finalState()
-	switch {
-	case err != nil:
+	if err == nil {
+		state, err = cluster.Apply(state, raiseToMinFormat())
+	}
+	if err != nil {
 		return takeover.Situation{}, fmt.Errorf("read data_dir: %w", err)
-	case state.Format < cluster.Release101:
-		return takeover.Situation{}, errors.New("a member of this cluster may run a release before 1.0.1, which cannot rejoin after a takeover; see docs/old-releases.md for the manual steps")
 	}
 	report := w.report()
 	forClients := slices.DeleteFunc(slices.Clone(report.Links), func(l cluster.Link) bool { return l.Replication })

@@ -31,7 +31,6 @@ func withServers(t *testing.T, prepare func(*group), names ...string) *group {
 	}
 	leader := g.leader()
 	leader.propose(c)
-	leader.propose(cluster.Command{Kind: cluster.KindFormat, Format: cluster.Format})
 	leader.propose(adopt("h1"))
 	g.united(len(names))
 	return g
@@ -229,17 +228,6 @@ func TestSplitStopsBothParts(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestTakeoverNeedsTheFormatOfThisRelease(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, "h1", "h2")
-		g.start()
-		g.leader().propose(configure("h1"))
-		g.members["h2"].stop()
-		time.Sleep(3 * time.Second)
-		wantError(t, g.members["h1"].Takeover(t.Context(), true, ""), "release before 1.0.1")
-	})
 }
 
 // stopInOrder stops the member as the program does.

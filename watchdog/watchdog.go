@@ -248,11 +248,14 @@ func (w *Watchdog) runRaft(ctx context.Context) (r *restart, err error) {
 		wg.Go(func() { w.serve(networkCtx, in.calls) })
 	}
 	var parts sync.WaitGroup
-	for _, part := range []func(context.Context){
-		w.followLeader, w.requestLeases, w.followHosts, w.watchMembers, w.seekLeader, w.checkLinks, w.watchIdentities, w.watchPartner, w.checkFenceDevice,
-		w.recordBoot, w.watchSurvivors,
-	} {
-		parts.Go(func() { part(ctx) })
+	// A request for a lease could regain a vote, so check the other members' releases first.
+	if w.mayRunNextToPeers(ctx) {
+		for _, part := range []func(context.Context){
+			w.followLeader, w.requestLeases, w.followHosts, w.watchMembers, w.seekLeader, w.checkLinks, w.watchIdentities, w.watchPartner, w.checkFenceDevice,
+			w.recordBoot, w.watchSurvivors, w.watchReleases,
+		} {
+			parts.Go(func() { part(ctx) })
+		}
 	}
 
 	select {

@@ -24,8 +24,9 @@ const (
 	exitOK      = 0
 	exitFailure = 1
 	exitUsage   = 2
-	// exitDuplicate keeps systemd from retrying the start of a cloned member until the original restarts.
-	exitDuplicate = 78
+	// exitNoRetry keeps systemd from retrying the start of a cloned member until the original restarts, or that of an
+	// upgraded member until the others stop.
+	exitNoRetry = 78
 )
 
 func main() {
@@ -65,8 +66,9 @@ func report(err error, stderr io.Writer) int {
 	if _, ok := errors.AsType[usageError](err); ok {
 		return exitUsage
 	}
-	if underSystemd := os.Getenv("NOTIFY_SOCKET") != ""; underSystemd && errors.Is(err, watchdog.ErrDuplicate) {
-		return exitDuplicate
+	needsOperator := errors.Is(err, watchdog.ErrDuplicate) || errors.Is(err, watchdog.ErrEarlierRelease)
+	if underSystemd := os.Getenv("NOTIFY_SOCKET") != ""; underSystemd && needsOperator {
+		return exitNoRetry
 	}
 	return exitFailure
 }

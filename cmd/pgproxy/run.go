@@ -30,7 +30,8 @@ pgproxy reloads the file when it changes, and on SIGHUP. SIGTERM or SIGINT start
 shutdown, and a second signal ends the process immediately.
 
 The exit status is 0 after a graceful shutdown, and 1 if the configuration is invalid or a fatal
-error occurs. Under systemd, it is 78 if another process already runs as this member.`,
+error occurs. Under systemd, it is 78 if another process already runs as this member, or if
+another member runs a release that is too old.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			hangup := make(chan os.Signal, 1) // one pending signal is enough to trigger a reload
 			signal.Notify(hangup, syscall.SIGHUP)

@@ -44,8 +44,8 @@ type Backend struct {
 }
 
 // These are the format levels of pgproxy's releases. A format level is a version of the encoding of State and
-// Command. A State keeps its level until every member can read a higher one, and a KindFormat command then
-// raises it.
+// Command. Only a KindFormat command raises the level of a State. Above MinFormat, the leader proposes it once every
+// member can read the new level.
 const (
 	// Release010 is the level of release 0.1.0.
 	Release010 = 2
@@ -69,6 +69,9 @@ const (
 	// Release150 is the level of release 1.5.0. Every new field, kind or value, and every change to the result
 	// of Apply, requires it, because the lower levels are released.
 	Release150 = 13
+	// MinFormat is the lowest format level at which a cluster serves. A new leader and a takeover raise a lower level at
+	// once, so only this package knows the rules of lower levels.
+	MinFormat = Release150
 	// Format is the highest format level that this version can read. Use it only to reject newer data and to
 	// report a member's level. To test whether a feature is available, compare with the constant of the
 	// release that introduced it, because Format grows with later releases.

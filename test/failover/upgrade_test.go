@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -20,102 +19,138 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// TestUpgrade performs a rolling upgrade from each released version while a client writes. It kills the
-// primary between the upgrades of the members. For the newest release, a problem stands during each upgrade.
-func TestUpgrade(t *testing.T) {
-	pgtest.Long(t)
-	for i, commit := range installation.Released {
-		options := rig.Options{Servers: 3}
-		if i < len(installation.Released)-2 { // the two oldest releases do not support failover.synchronous
-			options.Sections = synchronousFailover("on")
-		}
-		t.Run(commit, func(t *testing.T) { upgrade(t, commit, options) })
-	}
-}
-
-func upgrade(t *testing.T, commit string, options rig.Options) {
+// startRelease starts a cluster of a released commit, and installs the new program for the members' next start. It
+// also returns the released program.
+func startRelease(t *testing.T, commit string) (ctx context.Context, in *installation.Installation, old string) {
 	old, err := installation.BuildReleased(t.Context(), t.TempDir(), commit)
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-	defer cancel()
+	t.Cleanup(cancel)
 	next := programs.Proxy
 	programs.Proxy = old
 	defer func() { programs.Proxy = next }()
-	in := start(ctx, t, options)
+	in = start(ctx, t, rig.Options{Servers: 3, Sections: synchronousFailover("on")})
 	if err := in.Install(next); err != nil {
 		t.Fatal(err)
 	}
+	return ctx, in, old
+}
+
+// TestUpgrade performs a rolling upgrade from the last release while a client writes. A problem stands during each
+// member's upgrade, and the test kills the primary between them.
+func TestUpgrade(t *testing.T) {
+	pgtest.Long(t)
+	ctx, in, old := startRelease(t, installation.LastRelease)
 	w := startWriter(ctx, t, in.Cluster)
 	for i, h := range in.Hosts {
-		if commit == installation.Released[0] {
-			replaceWithProblem(ctx, t, in, h, old, next)
-		} else {
-			replace(ctx, t, h, func() {})
-		}
+		replaceWithProblem(ctx, t, in, h, old, programs.Proxy)
 		// Ask the new member itself, because the others may not have noticed yet that it was stopped.
 		await.Until(t, h.Name+" is replaced and sees a healthy cluster", h.Healthy)
 		if i == 2 {
 			break
 		}
-		switch commit {
-		case "23eb097f", "e27c3eeb", "ddae22a9", "6cbb44bb":
-			checkMixedSharing(configTest{restartTest{t, in}}, i+1)
-		case "3513649a":
-			checkMixedConfig(configTest{restartTest{t, in}})
-		}
-		primaries := in.Primaries(ctx)
-		if len(primaries) != 1 {
-			t.Fatalf("%d primaries", len(primaries))
-		}
-		w.AwaitWrite(time.Now())
-		if err := primaries[0].KillServer(); err != nil {
-			t.Fatal(err)
-		}
-		w.AwaitWrite(time.Now())
-		if err := late.Within(ctx, startTimeout, in.AwaitReady); err != nil {
-			late.Fatal(t, fmt.Errorf("%d members are replaced, and the primary was killed: %w", i+1, err))
-		}
-	}
-	if options.Sections != "" {
-		await.Until(t, "only the standby's unique name confirms commits", func(ctx context.Context) error {
-			const renamed = `SELECT current_setting('synchronous_standby_names') ~ '^FIRST 1 \("h._[0-9a-f]{8}"\)$'`
-			w.AwaitWrite(time.Now())
-			got, err := in.Primaries(ctx)[0].Query(ctx, renamed)
-			return cmp.Or(err, await.Equal(got, "t"))
-		})
+		checkMixedSharing(configTest{restartTest{t, in}}, i+1)
+		failOver(ctx, t, in, w)
 	}
 	w.AwaitWrite(time.Now())
-	w.Finish(lostAtMost)
+	w.Finish(0)
 }
 
-// checkMixedSharing checks that both h1, which is upgraded, and h3, which runs 1.1.0 or later, can change a setting on
+// failOver kills the primary, and waits until the writer and all servers have recovered.
+func failOver(ctx context.Context, t *testing.T, in *installation.Installation, w *ledger.TestWriter) {
+	t.Helper()
+	primaries := in.Primaries(ctx)
+	if len(primaries) != 1 {
+		t.Fatalf("%d primaries", len(primaries))
+	}
+	w.AwaitWrite(time.Now())
+	if err := primaries[0].KillServer(); err != nil {
+		t.Fatal(err)
+	}
+	w.AwaitWrite(time.Now())
+	if err := late.Within(ctx, startTimeout, in.AwaitReady); err != nil {
+		late.Fatal(t, fmt.Errorf("the primary was killed: %w", err))
+	}
+}
+
+// TestUpgradeByStopAndStart upgrades a cluster of 1.1.0 as docs/old-releases.md describes, after an attempt to upgrade
+// it one host at a time.
+func TestUpgradeByStopAndStart(t *testing.T) {
+	pgtest.Long(t)
+	ctx, in, old := startRelease(t, "6cbb44bb")
+	c := configTest{restartTest{t, in}}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	w := startWriter(ctx, t, in.Cluster)
+	primary, h1, h3 := in.Host("h2"), in.Host("h1"), in.Host("h3")
+	c.run(h1, "config set postgresql.work_mem=17MB", true)
+	c.expect("work_mem", "17MB")
+	c.run(h1, "promote h2 --yes", true)
+	must(late.Within(ctx, startTimeout, in.AwaitReady))
+	const postmaster = "SELECT pg_postmaster_start_time()::text"
+	started, err := primary.Query(ctx, postmaster)
+	must(err)
+
+	for _, h := range []*rig.Host{h3, primary} {
+		replace(ctx, t, h, func() {})
+		await.True(t, h.Name+" refuses to start", func() bool { return len(h.MemberProcesses()) == 0 })
+		if log := h.MemberLogEnd(); !strings.Contains(log, "stop pgproxy on all hosts, the primary's first") {
+			t.Fatalf("the log of %s ends without the advice:\n%s", h.Name, log)
+		}
+		w.AwaitWrite(time.Now())
+		must(in.Install(old))
+		must(h.StartMember())
+		must(late.Within(ctx, startTimeout, in.AwaitReady))
+		must(in.Install(programs.Proxy))
+	}
+
+	history := func() (all []struct{ At, Kind, From, To string }) {
+		must(json.Unmarshal([]byte(c.run(h1, "history -o json", true)), &all))
+		return all
+	}
+	before := history()
+	for _, h := range []*rig.Host{primary, h1, h3} {
+		must(h.StopMember(ctx))
+	}
+	for _, h := range in.Hosts {
+		must(h.StartMember())
+	}
+	for _, h := range in.Hosts {
+		await.Until(t, h.Name+" sees a healthy cluster", h.Healthy)
+	}
+	must(in.ShowsPrimary(ctx, primary))
+	if got, err := primary.Query(ctx, postmaster); err != nil || got != started {
+		t.Errorf("the primary has started at %s (%v), want %s", got, err, started)
+	}
+	after := history()
+	for _, change := range before {
+		if !slices.Contains(after, change) {
+			t.Errorf("the history %v lacks %v", after, change)
+		}
+	}
+	if !slices.ContainsFunc(before, func(c struct{ At, Kind, From, To string }) bool { return c.From == "h1" && c.To == "h2" }) {
+		t.Errorf("the history %v lacks the switchover", before)
+	}
+	c.run(h3, "config show", true, "17MB")
+	c.run(h3, "events", true, "format 13")
+	failOver(ctx, t, in, w)
+	c.expect("work_mem", "17MB")
+	w.Finish(0)
+}
+
+// checkMixedSharing checks that both h1, which is upgraded, and h3, which is not, can change a setting on
 // all hosts. Each round uses other values.
 func checkMixedSharing(t configTest, round int) {
 	for i, name := range []string{"h1", "h3"} {
 		value := fmt.Sprintf("%d%dMB", round, i)
 		t.run(t.in.Host(name), "config set postgresql.work_mem="+value, true)
 		t.expect("work_mem", value)
-	}
-}
-
-// checkMixedConfig checks the config commands while h1 is upgraded, and h3 runs 1.0.1, which lacks them.
-func checkMixedConfig(t configTest) {
-	h1, h3 := t.in.Host("h1"), t.in.Host("h3")
-	t.run(h1, "config set pool.size=7", false, "requires all members to run release 1.1.0 or later")
-	t.run(h3, "config set pool.size=7", false, "this member runs an earlier release")
-	t.run(h1, "config diff", false, "no differences", "h3 was not fully compared")
-	for _, h := range t.in.Hosts {
-		var out string
-		await.True(t, h.Name+" reports no problem", func() bool {
-			status, err := h.PCP(t.Context(), "status", "-o", "json")
-			out = status
-			return err == nil
-		})
-		if strings.Contains(out, "_differ") {
-			t.Errorf("the status of %s is %s, want no difference", h.Name, out)
-		}
 	}
 }
 
@@ -176,10 +211,6 @@ func listedProblems(ctx context.Context, h *rig.Host, program string, kinds ...s
 	}
 	return all
 }
-
-// lostAtMost is the number of acknowledged rows that the test may lose by killing primaries, because
-// replication can be asynchronous.
-const lostAtMost = 2
 
 // startWriter starts a client that inserts rows through the virtual IP as fast as it can.
 func startWriter(ctx context.Context, t *testing.T, c *rig.Cluster) *ledger.TestWriter {

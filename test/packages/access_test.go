@@ -204,7 +204,7 @@ func certificate(port string) string {
 }
 
 // TestUpdateAfterEarlierInit follows the manual on a cluster that release 1.0.1 has set up, whose init did not keep
-// the server's access rules. One host has joined it with the current release.
+// the server's access rules. One host joins it after the upgrade.
 func TestUpdateAfterEarlierInit(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
@@ -225,6 +225,16 @@ func TestUpdateAfterEarlierInit(t *testing.T) {
 	}
 	h1.run("pgproxy init --yes --vip 10.77.0.100/24")
 	c.hosts["h2"].run(h1.invitation())
+	upgrade := readProcedure(t, "old-releases.md", "Stop and start all members")
+	h2 := c.hosts["h2"]
+	h1.put(deb)
+	h2.put(deb)
+	h2.run(upgrade.step(4) + "! systemctl restart pgproxy")
+	h2.awaitOutput("systemctl show -P ExecMainStatus pgproxy; journalctl -u pgproxy | grep -c 'stop pgproxy on all hosts'", "^78\n[12]$")
+	h1.run(upgrade.step(2) + upgrade.step(4))
+	h1.run(upgrade.step(5))
+	h2.run(upgrade.step(5))
+	h1.awaitHealthy("h1")
 	c.hosts["h3"].run(h1.invitation())
 	expect := func(open bool) {
 		t.Helper()
@@ -236,11 +246,6 @@ func TestUpdateAfterEarlierInit(t *testing.T) {
 		}
 	}
 	files := h1.files("/etc/postgresql /etc/pgproxy")
-	for _, name := range []string{"h2", "h1"} {
-		c.hosts[name].put(deb)
-		c.hosts[name].run("dpkg -i " + downloaded + " && systemctl restart pgproxy")
-		c.hosts[name].awaitHealthy("h1")
-	}
 	expect(true)
 	h1.awaitOutput("pgproxy status | grep -c 'init --update'", "^3$")
 	h1.awaitOutput("pgproxy check", "^note: .*10.77.0.0/24.*no TLS.*init --update")
@@ -262,9 +267,4 @@ func TestUpdateAfterEarlierInit(t *testing.T) {
 	expect(false)
 	h1.wait("the note is gone", "", "s=$("+strings.TrimSpace(p.step(5))+` && pgproxy check 2>&1) && ! echo "$s" | grep 'init --update'`)
 	h1.run("cd /tmp; sudo -u postgres sh -ec 'createdb copy; pg_dump -Fc app | pg_restore --single-transaction -d copy'")
-
-	h4 := boot(t, lab, "h4", debian)
-	h4.put(earlier)
-	h4.run("dpkg -i " + downloaded)
-	h4.refuses(h1.invitation(), "upgrade it first")
 }

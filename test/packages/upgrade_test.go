@@ -48,7 +48,7 @@ func TestUpgradeCluster(t *testing.T) {
 	}
 	var earlier []byte
 	var packing sync.WaitGroup // Build the old package while the hosts boot.
-	packing.Go(func() { earlier = oldDeb(t, installation.Released[0]) })
+	packing.Go(func() { earlier = oldDeb(t, installation.LastRelease) })
 	defer packing.Wait()
 	c := bootThree(t, lab, debian)
 	if packing.Wait(); t.Failed() {
@@ -83,7 +83,7 @@ func TestUpgradeAlone(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
 	m := boot(t, network(t), "h1", debian)
-	m.put(oldDeb(t, installation.Released[0]))
+	m.put(oldDeb(t, installation.LastRelease))
 	m.server()
 	m.installPooler()
 	m.upgrade()

@@ -76,7 +76,7 @@ func (s Situation) MayIgnoreEmpty() bool {
 
 // MayHandBack reports whether a member that stops in order may give up its vote (S12).
 func MayHandBack(s *cluster.State, member string, voters []string) bool {
-	return len(voters) == 2 && slices.Contains(voters, member) && s.Format >= cluster.Release101 && s.Operation == nil &&
+	return len(voters) == 2 && slices.Contains(voters, member) && s.Operation == nil &&
 		s.LastPrimary() != "" && !(Situation{Member: member, State: s}).hasPrimary()
 }
 

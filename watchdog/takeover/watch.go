@@ -21,7 +21,7 @@ type Contact struct {
 	Health
 }
 
-// Health is a member's description of itself for its partner. An earlier release sends the zero value.
+// Health is a member's description of itself for its partner.
 type Health struct {
 	DiskFailed   bool `json:"disk_failed,omitempty"` // the member cannot store the Raft log
 	PrimaryWorks bool `json:"primary_works,omitempty"`

@@ -15,10 +15,9 @@ var (
 	// ErrUnproven means that the other side could not prove that it knows the token.
 	ErrUnproven = errors.New("the token does not belong to the cluster at this address, or the members' secret has changed: " +
 		"check the address, or run pgproxy token on a member")
-	ErrExpired    = errors.New("the token has expired")
-	ErrUsed       = errors.New("the token has already been used")
-	ErrNameTaken  = errors.New("a running member already has this name")
-	ErrOldCluster = errors.New("a member runs an earlier release of pgproxy: upgrade all members first")
+	ErrExpired   = errors.New("the token has expired")
+	ErrUsed      = errors.New("the token has already been used")
+	ErrNameTaken = errors.New("a running member already has this name")
 	// ErrUnavailable means that the same request may succeed later, for example when the cluster has a leader.
 	ErrUnavailable = errors.New("the cluster cannot handle the request now")
 )

@@ -60,7 +60,7 @@ func IsRefusal(err error) bool {
 }
 
 var codes = map[string]error{
-	"expired": ErrExpired, "used": ErrUsed, "name_taken": ErrNameTaken, "old_cluster": ErrOldCluster, "unavailable": ErrUnavailable,
+	"expired": ErrExpired, "used": ErrUsed, "name_taken": ErrNameTaken, "unavailable": ErrUnavailable,
 }
 
 func newRefusal(err error) *refusal {

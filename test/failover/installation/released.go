@@ -11,9 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/build"
 )
 
-// Released lists the commits that count as releases, newest first. Every later release must be able to read
-// their stored state and to run in one cluster with their members. docs/upgrades.md gives their numbers.
-var Released = []string{"23eb097f", "e27c3eeb", "ddae22a9", "6cbb44bb", "3513649a", "ef1248a9", "3a60d9f2", "fc834ec"}
+// LastRelease is the commit of the newest release, whose members must run in one cluster with those of this tree.
+const LastRelease = "4f94e6fb"
 
 // BuildReleased builds pgproxy from the given commit of this repository and returns the binary's path.
 func BuildReleased(ctx context.Context, dir, commit string) (string, error) {

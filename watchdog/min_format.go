@@ -1,0 +1,87 @@
+package watchdog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// A cluster serves only at cluster.MinFormat or above. A new leader raises a lower level without waiting for absent
+// members, and a member of a release before 1.5.0 stops at that entry. So that a rolling upgrade cannot stop the majority,
+// a member whose level is still lower does not run next to a member of an earlier release.
+
+// ErrEarlierRelease means that another member's release rules out a rolling upgrade.
+var ErrEarlierRelease = errors.New("an earlier release of pgproxy")
+
+// raiseToMinFormat returns the command that raises a lower format level to cluster.MinFormat.
+func raiseToMinFormat() cluster.Command {
+	return cluster.Command{Kind: cluster.KindFormat, At: time.Now(), Format: cluster.MinFormat}
+}
+
+// reachMinFormat raises the format level if it is too low, and reports whether the leadership can continue.
+func (l *leadership) reachMinFormat(ctx context.Context) bool {
+	w := l.w
+	for w.State().Format < cluster.MinFormat {
+		if !w.mayRunNextToPeers(ctx) || ctx.Err() != nil {
+			return false
+		}
+		command, err := cluster.EncodeCommand(raiseToMinFormat())
+		if err == nil {
+			_, err = l.propose(ctx, proposeRequest{Command: command})
+		}
+		if err != nil {
+			w.log.Warn("watchdog: cannot raise the format level; retrying", "err", err)
+			sleep(ctx, w.timers.Heartbeat())
+		}
+	}
+	return true
+}
+
+// belowMinFormat reports whether the cluster may not have reached cluster.MinFormat. The applied state alone cannot
+// tell, because a member without a snapshot applies its log from the lowest level at each start.
+func (w *Watchdog) belowMinFormat() bool {
+	return max(valueOf(&w.stored).Format, w.State().Format) < cluster.MinFormat
+}
+
+// watchReleases stops this member if one of an earlier release appears before the cluster has reached cluster.MinFormat.
+func (w *Watchdog) watchReleases(ctx context.Context) {
+	for ctx.Err() == nil && w.belowMinFormat() && w.mayRunNextToPeers(ctx) {
+		sleep(ctx, identityInterval)
+	}
+}
+
+// mayRunNextToPeers reports whether the releases of the running members let this member continue. If they do not, it
+// makes Run return the reason.
+func (w *Watchdog) mayRunNextToPeers(ctx context.Context) bool {
+	if w.cfg.standalone() || !w.belowMinFormat() {
+		return true
+	}
+	// A member without a log does not know the cluster's level. It must be able to join members of 1.5.0.
+	hasLog := valueOf(&w.stored).Format != 0
+	others := w.discoverMembers(ctx, helloRequest{})
+	for _, name := range slices.Sorted(maps.Keys(others)) {
+		if others[name].Format == 0 && (hasLog || w.runsReleaseBefore150(ctx, name)) {
+			w.fail(fmt.Errorf("%s runs %w, and the cluster is not at format level %d, so it cannot be upgraded "+
+				"one host at a time. Either stop pgproxy on all hosts, the primary's first, and start the new release on all of them, or "+
+				"install 1.5.0 on this host and then on the others, and wait for that level; see docs/old-releases.md", name, ErrEarlierRelease, cluster.MinFormat))
+			return false
+		}
+	}
+	return true
+}
+
+// runsReleaseBefore150 reports whether a member is known to run a release before 1.5.0. No such release states its
+// version to a member that has not joined, but all of them lack the path of exchangePadded.
+func (w *Watchdog) runsReleaseBefore150(ctx context.Context, member string) bool {
+	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
+	defer cancel()
+	err := w.caller.call(ctx, serverAddress(member, w.contacts()[member]), "padded", struct{}{}, &struct{}{})
+	refusal, ok := errors.AsType[*callError](err)
+	return ok && refusal.status == http.StatusNotFound
+}
