@@ -323,7 +323,7 @@ func (p *pass) adoptConfiguration() {
 	if !first && !p.configsAgree() {
 		return
 	}
-	p.propose(cluster.Command{Kind: cluster.KindConfigure, Backends: p.backendSpecs(), Addresses: p.agreedAddresses()})
+	p.propose(cluster.Command{Kind: cluster.KindConfigure, Backends: p.in.Backends, Addresses: p.agreedAddresses()})
 }
 
 // configsAgree reports whether all reachable voters have the same configuration as the leader and form a

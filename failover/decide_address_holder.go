@@ -152,9 +152,6 @@ func (p *pass) cutFromPrimary(member string, wait time.Duration) bool {
 		return false
 	}
 	own := l.probes[slices.IndexFunc(l.probes, func(s *memberProbe) bool { return s.member == member })]
-	if own.Evidence == nil {
-		return own.Failures > p.in.Retries
-	}
 	reported := own.at.Add(own.Age)
 	began, last := reported.Add(-own.Evidence.Unacknowledged), reported
 	// Require a lasting silence, so that a single lost packet does not move a virtual IP.

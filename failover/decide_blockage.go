@@ -16,9 +16,6 @@ import (
 // switchoverChance is how long a failover waits for the switchover from a primary that admits no new connection.
 const switchoverChance = 5 * time.Second
 
-// watchesBlockages reports whether the leader acts on the members' blockages.
-func (p *pass) watchesBlockages() bool { return p.managed() && p.state.Format >= cluster.Release150 }
-
 // availableVoters returns the reachable voters that have reported, and whose report satisfies is.
 func (p *pass) availableVoters(is func(member string, r cluster.Report) bool) []string {
 	return slices.DeleteFunc(p.members(), func(m string) bool {
@@ -48,7 +45,7 @@ func (p *pass) whyBlocked(b *cluster.Backend, wait time.Duration) *cause.Cause {
 		})
 		return other.Name != b.Name && other.Up() && len(users) >= p.majority()
 	}
-	if !p.watchesBlockages() || len(why.Members) < p.majority() || !slices.ContainsFunc(p.activeBackends(), isUsable) {
+	if !p.managed() || len(why.Members) < p.majority() || !slices.ContainsFunc(p.activeBackends(), isUsable) {
 		return nil
 	}
 	return why
@@ -59,7 +56,7 @@ func (p *pass) whyBlocked(b *cluster.Backend, wait time.Duration) *cause.Cause {
 func (p *pass) mayOverflow(b *cluster.Backend) bool {
 	return b.Agent == "" || slices.ContainsFunc(p.memberProbes(b), func(s *memberProbe) bool {
 		e := s.Evidence
-		return s.member == b.Agent && e != nil && (e.NoLogin > 0 || e.Blockage.Of == cluster.SilentConnection)
+		return s.member == b.Agent && (e.NoLogin > 0 || e.Blockage.Of == cluster.SilentConnection)
 	})
 }
 
@@ -106,7 +103,7 @@ func replaceBlockedPrimary(p *pass) {
 // mayBeLosingPackets reports whether a voter has just begun to lose large packets on its way to b. That also stalls the
 // standbys of a primary.
 func (p *pass) mayBeLosingPackets(b *cluster.Backend) bool {
-	return p.watchesBlockages() && len(p.availableVoters(func(_ string, r cluster.Report) bool {
+	return p.managed() && len(p.availableVoters(func(_ string, r cluster.Report) bool {
 		blockage := r.BlockageToServer(b)
 		return blockage.Of == cluster.LargePackets && blockage.Lasted(0) && blockage.For < p.in.timers().Blocked()+timing.PathCheckTimeout
 	})) > 0
@@ -115,9 +112,6 @@ func (p *pass) mayBeLosingPackets(b *cluster.Backend) bool {
 // whyBlockedHolder returns the reason why a blockage makes a member unfit for a virtual IP for writes, or "". It takes a
 // lasting blockage to remove the holder, but only a sign of one to pass another member over.
 func (p *pass) whyBlockedHolder(member string, holds bool) string {
-	if p.state.Format < cluster.Release150 {
-		return ""
-	}
 	var wait time.Duration
 	if holds {
 		wait = p.in.timers().Blocked()
@@ -148,7 +142,7 @@ func (in *Input) newBlockage() bool {
 	}
 	for member, r := range in.Reports {
 		toMember := slices.ContainsFunc(r.MemberLinks, func(l cluster.MemberLink) bool { return isNew(l.Blockage) })
-		toServer := slices.ContainsFunc(r.Probes, func(s cluster.ProbeResult) bool { return s.Evidence != nil && isNew(s.Evidence.Blockage) })
+		toServer := slices.ContainsFunc(r.Probes, func(s cluster.ProbeResult) bool { return isNew(s.Evidence.Blockage) })
 		if in.present(member) && (toMember || toServer) {
 			return true
 		}

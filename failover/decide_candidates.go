@@ -163,9 +163,6 @@ func (p *pass) knownWALEnd(backend string) cluster.LSN {
 // primary's WAL. A later leader does not know the primary's WAL rate, so that amount is subtracted from the
 // primary's position here if it exceeds maxLag.
 func (p *pass) knownWALEnds() []cluster.KnownLog {
-	if p.state.Format < cluster.Release020 {
-		return nil
-	}
 	var all []cluster.KnownLog
 	for i := range p.state.Backends {
 		name := p.state.Backends[i].Name

@@ -15,16 +15,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster/public"
 )
 
-// runScripts runs all scripts of TestDecide at a format level. It calls step with the position of each directive
+// runScripts runs all scripts of TestDecide. It calls step with the position of each directive
 // and the resulting State.
-func runScripts(t *testing.T, format int, step func(pos string, s *cluster.State)) {
+func runScripts(t *testing.T, step func(pos string, s *cluster.State)) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		if format < cluster.Release110 && (path == "testdata/restored" || path == "testdata/logical_slots" || path == "testdata/upgrade") ||
-			format < cluster.Release130 && (path == "testdata/busy" || path == "testdata/crash_recovery" || path == "testdata/update") ||
-			format < cluster.Release150 && (path == "testdata/max_loss" || path == "testdata/blockage") {
-			return // its commands need that level
-		}
-		s := &script{now: testStart, format: format}
+		s := &script{now: testStart}
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			s.run(t, d)
 			step(d.Pos, &s.state)
@@ -33,8 +28,8 @@ func runScripts(t *testing.T, format int, step func(pos string, s *cluster.State
 	})
 }
 
-// reword gives the text "reworded" to each code that which selects, until the test ends.
-func reword(t *testing.T, which func(cause.Code) bool) {
+// reword gives the text "reworded" to each code, until the test ends.
+func reword(t *testing.T) {
 	source, err := os.ReadFile("../internal/cluster/cause/codes.go")
 	if err != nil {
 		t.Fatal(err)
@@ -42,7 +37,7 @@ func reword(t *testing.T, which func(cause.Code) bool) {
 	original := maps.Clone(cause.Wording)
 	t.Cleanup(func() { cause.Wording = original })
 	for _, m := range regexp.MustCompile(`Code = "(\w+)"`).FindAllSubmatch(source, -1) {
-		if code := cause.Code(m[1]); which(code) {
+		if code := cause.Code(m[1]); code != cause.Quoted {
 			cause.Wording[code] = "reworded"
 		}
 	}
@@ -50,7 +45,7 @@ func reword(t *testing.T, which func(cause.Code) bool) {
 
 // checkSameStates runs the scripts before and after a rewording, and checks that they lead to the same stored
 // states. It calls check with each state of the second run.
-func checkSameStates(t *testing.T, format int, which func(cause.Code) bool, check func(pos string, s *cluster.State, stored string)) {
+func checkSameStates(t *testing.T, check func(pos string, s *cluster.State)) {
 	encode := func(s *cluster.State) string {
 		data, err := cluster.EncodeState(*s)
 		if err != nil {
@@ -59,14 +54,14 @@ func checkSameStates(t *testing.T, format int, which func(cause.Code) bool, chec
 		return string(data)
 	}
 	want := make(map[string]string)
-	runScripts(t, format, func(pos string, s *cluster.State) { want[pos] = encode(s) })
-	reword(t, which)
-	runScripts(t, format, func(pos string, s *cluster.State) {
+	runScripts(t, func(pos string, s *cluster.State) { want[pos] = encode(s) })
+	reword(t)
+	runScripts(t, func(pos string, s *cluster.State) {
 		got := encode(s)
 		if got != want[pos] {
 			t.Errorf("%s: the state is %s, want %s", pos, got, want[pos])
 		}
-		check(pos, s, got)
+		check(pos, s)
 	})
 }
 
@@ -74,8 +69,7 @@ func checkSameStates(t *testing.T, format int, which func(cause.Code) bool, chec
 // stored state may change, and both the operator and the public must see the new text.
 func TestRewordingChangesNoDecision(t *testing.T) {
 	failovers := 0
-	all := func(code cause.Code) bool { return code != cause.Quoted }
-	checkSameStates(t, cluster.Format, all, func(pos string, s *cluster.State, _ string) {
+	checkSameStates(t, func(pos string, s *cluster.State) {
 		for _, e := range append(diagnosis.PublicState(s).Events, s.Events...) {
 			if e.Kind != cluster.EventFailoverBegins {
 				continue
@@ -90,29 +84,13 @@ func TestRewordingChangesNoDecision(t *testing.T) {
 	}
 }
 
-// TestOlderMembersGetSentences checks that below Release110 the State has no codes, and that a rewording does not
-// change the sentences that it has instead.
-func TestOlderMembersGetSentences(t *testing.T) {
-	repeated := false // a script has recognized the stored sentence of the last failover
-	released := func(code cause.Code) bool { return cause.Wording[code] == "" }
-	checkSameStates(t, cluster.Release101, released, func(pos string, _ *cluster.State, stored string) {
-		if strings.Contains(stored, `"code"`) {
-			t.Errorf("%s: the state is %s, want one without a code", pos, stored)
-		}
-		repeated = repeated || strings.Contains(stored, "which failed in the same way")
-	})
-	if !repeated {
-		t.Error("no script has refused to repeat a failover, want at least one")
-	}
-}
-
 // TestDecisionsArePublic checks that the status page shows the reasons of all events in the scripts. A reason needs
 // a code for that, unless the frozen phrases of package public cover it.
 func TestDecisionsArePublic(t *testing.T) {
 	// foreign matches the error messages that the scripts invent for agents and servers, and the names of processes.
 	foreign := regexp.MustCompile(`it did not work|its disk is full|its data_dir takes|too little space|use the DRBD disk|connection refused$`)
 	checked := 0
-	runScripts(t, cluster.Format, func(pos string, s *cluster.State) {
+	runScripts(t, func(pos string, s *cluster.State) {
 		for i, e := range diagnosis.PublicState(s).Events {
 			full, shown := s.Events[i].Text(), e.Cause.Or(e.Reason)
 			if checked++; strings.Contains(shown, public.Hidden) && !foreign.MatchString(full) {

@@ -20,22 +20,6 @@ func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 	return p.state.Backend(p.state.Disk.Other(b.Name))
 }
 
-// backendSpecs returns the backends in the leader's configuration. It clears their preferences, and the
-// storage setting that marks a DRBD host, until all members run a release that can decode them.
-func (p *pass) backendSpecs() []cluster.Spec {
-	if p.state.Format >= cluster.Release101 {
-		return p.in.Backends
-	}
-	all := slices.Clone(p.in.Backends)
-	for i := range all {
-		all[i].Preference = cluster.Preference{}
-		if p.state.Format < cluster.Release100 {
-			all[i].Storage = ""
-		}
-	}
-	return all
-}
-
 // whyRuledOut returns the reason why the State forbids a host to take over the DRBD disk, or "" if it does
 // not.
 func (p *pass) whyRuledOut(b *cluster.Backend) string {

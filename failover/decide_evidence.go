@@ -63,8 +63,7 @@ type evidence struct {
 
 // memberView is one voter's evidence about a backend.
 type memberView struct {
-	member       string
-	olderRelease bool // the member runs an older release, which reports only the result of its last probe
+	member string
 
 	answers  bool          // the last probe got a response
 	refused  bool          // the host refused the connection
@@ -132,8 +131,6 @@ func (e *evidence) postmasterGone() bool {
 	switch {
 	case l == nil:
 		return false
-	case l.Postmaster == cluster.PostmasterUnknown: // the agent runs an older release
-		return l.Server == cluster.ServerStopped || l.Server == cluster.ServerMissing
 	case l.Postmaster == cluster.PostmasterKilled:
 		return true
 	}
@@ -183,14 +180,7 @@ func hostLost(e *evidence) finding {
 	// A member that was gone long before confirms nothing about the length of this silence.
 	longGone := e.timers.GiveUp() > 0 && e.agentSilent >= e.timers.GiveUp()+timing.ReturnMargin
 	wait := e.timers.HostLost(e.agent != "" && !longGone)
-	cut := e.members(func(l *memberView) bool {
-		if l.unacknowledged >= wait {
-			return true
-		}
-		// A member of an older release cannot distinguish an unresponsive host from an unresponsive server.
-		timedOut := !l.answers && !l.refused
-		return l.olderRelease && timedOut && l.unanswered >= wait
-	})
+	cut := e.members(func(l *memberView) bool { return l.unacknowledged >= wait })
 	if !e.majority(len(cut)) || e.answeredWithin(wait) || e.sinceWALMessage < wait {
 		return finding{}
 	}
@@ -260,8 +250,8 @@ func unansweredProbe(e *evidence) finding {
 		}
 		return unresponsive(verdictSlow, cause.SlowBusy)
 	case l != nil && l.Postmaster == cluster.PostmasterUnknown && l.Server != cluster.ServerUnknown:
-		// An agent of an older release does not report what the processes are doing. An agent that could not
-		// inspect the server at all, for example for lack of file descriptors, is treated as absent.
+		// A read of the data directory hangs, so the agent cannot tell what the processes are doing. An agent whose
+		// inspection has failed, for example for lack of file descriptors, is treated as absent.
 		if answers(e.timers.HungAfter()) || e.failures() <= e.retries {
 			return finding{}
 		}

@@ -16,10 +16,10 @@ import (
 const unadoptedWait = 3 * time.Second
 
 // releaseAgentWork cancels everything in the State that only an agent could finish: a failover or switchover,
-// a rebuild, and the mark that a server needs a rebuild. Such entries remain from an earlier release, or from
-// a time when failover.mode was managed.
+// a rebuild, and the mark that a server needs a rebuild. Such entries remain from a time when
+// failover.mode was managed.
 func releaseAgentWork(p *pass) {
-	if p.agentsMayWork() || p.state.Format < cluster.Release101 {
+	if p.agentsMayWork() {
 		return
 	}
 	const why = "pgproxy does not manage the servers"
@@ -204,7 +204,7 @@ func (p *pass) primaryIdentity() ServerIdentity {
 // endpoint first.
 func followPrimaryAlias(p *pass) {
 	ambiguous := p.lacksPositions() && len(p.observedPrimaries("")) > 1
-	if p.state.Operation != nil || p.state.Format < cluster.Release101 || ambiguous {
+	if p.state.Operation != nil || ambiguous {
 		return
 	}
 	id, previous := p.primaryIdentity(), ""
@@ -237,9 +237,6 @@ func (p *pass) isPrimaryAlias(o cluster.Observation) bool {
 // reportUnadoptedPrimaries records a problem for each primary that gets no writes until an operator adopts
 // it, and ends the problem when that is no longer so.
 func reportUnadoptedPrimaries(p *pass) {
-	if p.state.Format < cluster.Release101 {
-		return
-	}
 	for _, b := range p.activeBackends() {
 		p.proposeProblem(cluster.Problem{Kind: cluster.ProblemNotAdopted, Backend: b.Name, Detail: b.Name}, !p.needsAdoption(b))
 	}

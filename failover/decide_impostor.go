@@ -36,8 +36,7 @@ func handleImpostors(p *pass) {
 		if named && foreign && p.state.Operation == nil {
 			c.Token = p.newToken()
 		}
-		changesState := c.Token != "" || unrecorded
-		if changesState && c.Known(&p.state) {
+		if c.Token != "" || unrecorded {
 			p.propose(c)
 		}
 	}
@@ -70,7 +69,7 @@ func (p *pass) confirmingImpostors() []cluster.Impostor {
 func renameStandbys(p *pass) {
 	g, l := p.state.Guarantee, p.agentReport(p.state.Backend(p.state.Primary))
 	agentSetsNames := g != nil && l.ServerIs(cluster.ServerPrimary)
-	if p.state.Format < cluster.Release101 || p.state.Operation != nil || !agentSetsNames {
+	if p.state.Operation != nil || !agentSetsNames {
 		return
 	}
 	switch {

@@ -14,7 +14,7 @@ func manageLogicalSlots(p *pass) {
 	l := p.agentReport(primary)
 	reportsSlots := l.ServerIs(cluster.ServerPrimary) && l.Logical != nil && l.Logical.Timeline == p.state.Timeline
 	switch {
-	case p.state.Format < cluster.Release110 || p.state.Operation.BarrierBegun():
+	case p.state.Operation.BarrierBegun():
 		return
 	case !p.managed() && len(old.Slots) > 0:
 		// The slots stay in the record without protection. A later failover then drops the standbys' copies.

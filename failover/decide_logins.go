@@ -40,7 +40,7 @@ func replaceRefusingPrimary(p *pass) {
 // to the primary b for disk_wait. The error must not be one of the monitor role alone, so the agent's login as a
 // superuser must get one too.
 func (p *pass) refusesLogins(b *cluster.Backend) bool {
-	ruleEnabled := p.managed() && p.state.Format >= cluster.Release120 && p.in.timers().DiskWait() != 0
+	ruleEnabled := p.managed() && p.in.timers().DiskWait() != 0
 	if !ruleEnabled || b.Name != p.state.Primary || p.state.OnDisk(b.Name) {
 		return false
 	}

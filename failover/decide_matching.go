@@ -26,19 +26,19 @@ func (c candidate) replaysLong() bool { return c.replayBacklog >= 512<<20/maxLag
 // because it has as much WAL. If it does not get there in time, best is promoted, so no commit is given up.
 func (p *pass) beginLimitedCatchUp(best *candidate, reported []candidate, o *cluster.Operation) bool {
 	fetchedOnce := !p.in.Known.Fetching.IsZero()
-	if p.operatorChose(best) || fetchedOnce || p.state.Format < cluster.Release120 {
+	if p.operatorChose(best) || fetchedOnce {
 		return false
 	}
-	all, estimates := p.alternatives(reported, o.Old), p.state.Format >= cluster.Release130
+	all := p.alternatives(reported, o.Old)
 	able := slices.DeleteFunc(slices.Clone(all), candidate.replaysLong)
 	c := &cluster.CatchUp{Source: cmp.Or(best.source, best.name), Timeline: best.timeline, End: best.end, Limited: true}
-	if estimates && !o.Forced && slices.ContainsFunc(able, func(c candidate) bool { return c.target }) {
+	if !o.Forced && slices.ContainsFunc(able, func(c candidate) bool { return c.target }) {
 		c.Backend, c.Named = o.Target, true
 	} else if match := bestMatch(*best, able); match != nil {
 		c.Backend = match.name
 	} else if near := nearStandby(*best, able); near != nil {
 		c.Backend, c.Near = near.name, true
-	} else if sooner := soonerStandby(*best, all); estimates && sooner != nil && !sooner.hasWALOf(*best) {
+	} else if sooner := soonerStandby(*best, all); sooner != nil && !sooner.hasWALOf(*best) {
 		c.Backend, c.Sooner = sooner.name, true
 	} else {
 		return false

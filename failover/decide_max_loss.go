@@ -11,7 +11,7 @@ func recordMaxLoss(p *pass) {
 	if p.managed() {
 		c.MaxLoss = p.in.MaxLoss
 	}
-	if c.MaxLoss != p.state.MaxLoss && c.Known(&p.state) {
+	if c.MaxLoss != p.state.MaxLoss {
 		p.propose(c)
 	}
 }
@@ -40,7 +40,7 @@ func (p *pass) allBeyondMaxLoss(best candidate, candidates []candidate) *cause.C
 // quarantineKeptCommits quarantines each server whose agent keeps commits that the cluster lacks (S6). The problem
 // outlasts the agent's reports. It ends with the next status, or when a higher limit makes the commits expendable.
 func quarantineKeptCommits(p *pass) {
-	if !p.mayIntervene() || p.state.Primary == "" || p.state.Format < cluster.Release150 {
+	if !p.mayIntervene() || p.state.Primary == "" {
 		return
 	}
 	for _, b := range p.activeBackends() {

@@ -32,7 +32,7 @@ type writeGap struct {
 // unknown. It runs early in Decide, because a step that ends the outage also removes the evidence of its
 // cause. It waits longer if the cause may be a tolerated silence.
 func recordOutageStart(p *pass) {
-	if p.state.Format < cluster.Release101 || p.state.LastPrimary() == "" || p.state.Outage != nil {
+	if p.state.LastPrimary() == "" || p.state.Outage != nil {
 		return
 	}
 	if g, found := p.gapWithoutLeader(); found {

@@ -91,7 +91,7 @@ func followPatroni(p *pass) {
 func (p *pass) followStandbyCluster() {
 	why := &cause.Cause{Code: cause.StandbyCluster}
 	p.wait("%s", why)
-	if p.state.Primary == "" && p.state.Format >= cluster.Release110 {
+	if p.state.Primary == "" {
 		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true})
 		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Override: true, Cause: why})
 	}

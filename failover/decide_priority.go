@@ -93,7 +93,7 @@ func (p *pass) describeCatchUp(c *cluster.CatchUp) *cause.Cause {
 		return &cause.Cause{Code: cause.FetchingForReplay, Standby: c.Backend, Backend: c.Source}
 	case c.Named:
 		return &cause.Cause{Code: cause.FetchingAsTarget, Standby: c.Backend, Backend: c.Source}
-	case c.Limited && p.state.Format >= cluster.Release140 && cluster.Reports(p.in.Reports).Drawbacks(&p.state, c.Source) >= cluster.DefectWeight:
+	case c.Limited && cluster.Reports(p.in.Reports).Drawbacks(&p.state, c.Source) >= cluster.DefectWeight:
 		return &cause.Cause{Code: cause.FetchingForDefect, Standby: c.Backend, Backend: c.Source}
 	case c.Limited:
 		return &cause.Cause{Code: cause.FetchingForMatch, Standby: c.Backend, Backend: c.Source}

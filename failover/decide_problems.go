@@ -26,17 +26,11 @@ const (
 // skips a lost primary that has no successor yet, because the problem that explains why it is not replaced
 // must stay even if the server responds.
 func updateProblems(p *pass) {
-	if p.state.Format < cluster.Release020 {
-		return
-	}
 	if slices.ContainsFunc(p.in.Voters, p.settling) {
 		return // a silence makes servers look slow or stalled
 	}
 	for _, b := range p.activeBackends() {
 		found := p.problems(b)
-		if p.state.Format < cluster.Release100 { // earlier releases store only one problem for each backend
-			found = found[:min(1, len(found))]
-		}
 		if b.Name == p.state.Former {
 			continue
 		}
@@ -82,7 +76,7 @@ func (p *pass) detailChanged(now, before cluster.Problem) bool {
 	l := p.agentReport(p.state.Backend(now.Backend))
 	fromAgent := l != nil && slices.Contains(l.Known(), now)
 	lasts := now.Kind == cluster.ProblemNoReaders || now.Kind == cluster.ProblemNotReady || fromAgent
-	return p.state.Format >= cluster.Release100 && lasts && now.Detail != before.Detail
+	return lasts && now.Detail != before.Detail
 }
 
 // clearDelayFor returns how long a problem must be absent before it is ended. The delay is short for
@@ -107,15 +101,7 @@ func (p *pass) absentFor(known cluster.Problem) time.Duration {
 
 // proposeProblem proposes to record a problem, or to end it if over is true.
 func (p *pass) proposeProblem(problem cluster.Problem, over bool) {
-	c := cluster.Command{Kind: cluster.KindTrouble, Backend: problem.Backend, Problem: problem.Kind, Reason: problem.Detail, Cause: problem.Cause, Off: over}.For(&p.state)
-	if p.state.Format < cluster.Release100 {
-		problem.Detail = c.Reason
-		c.Problem, c.Reason, c.Off = cluster.ProblemUnknown, problem.LegacyText(), false
-		if over {
-			c.Reason = ""
-		}
-	}
-	p.propose(c)
+	p.propose(cluster.Command{Kind: cluster.KindTrouble, Backend: problem.Backend, Problem: problem.Kind, Reason: problem.Detail, Cause: problem.Cause, Off: over})
 }
 
 // problems returns the problems that are currently observed on a server. Those that tend to last longest come
@@ -138,22 +124,19 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	if p.notStreaming(b) || p.stalledFor(b) >= stalledWait {
 		add(cluster.ProblemNotStreaming, p.state.Primary)
 	}
-	// Members of earlier releases cannot decode the kinds of problems in this block.
-	if p.state.Format >= cluster.Release100 {
-		if l := p.agentReport(b); l != nil {
-			all = append(all, slices.DeleteFunc(l.Known(), func(f cluster.Problem) bool { return !cluster.Command{Problem: f.Kind}.Known(&p.state) })...)
-			if l.Server == cluster.ServerUnknown && l.Postmaster == cluster.PostmasterRunning && l.Trouble != "" {
-				add(cluster.ProblemAgentLockedOut, l.Trouble)
-			}
-		}
-		if why := p.noReaders(); why != "" && b.Name == p.state.Primary {
-			add(cluster.ProblemNoReaders, why)
-		}
-		if why := p.splitBrain(b); why != "" {
-			add(cluster.ProblemSplitBrain, why)
+	if l := p.agentReport(b); l != nil {
+		all = append(all, l.Known()...)
+		if l.Server == cluster.ServerUnknown && l.Postmaster == cluster.PostmasterRunning && l.Trouble != "" {
+			add(cluster.ProblemAgentLockedOut, l.Trouble)
 		}
 	}
-	if why := p.notReady(b); why != "" && p.state.Format >= cluster.Release140 {
+	if why := p.noReaders(); why != "" && b.Name == p.state.Primary {
+		add(cluster.ProblemNoReaders, why)
+	}
+	if why := p.splitBrain(b); why != "" {
+		add(cluster.ProblemSplitBrain, why)
+	}
+	if why := p.notReady(b); why != "" {
 		add(cluster.ProblemNotReady, why)
 	}
 	if v.finding.verdict == verdictSlow {
@@ -197,7 +180,7 @@ func (p *pass) noReaders() (why string) {
 // reportStuckRebuilds records a problem for each rebuild that has failed or stalls, or whose agent is unreachable. The
 // rebuild stays pending until it succeeds.
 func reportStuckRebuilds(p *pass) {
-	if p.state.Format < cluster.Release100 || p.state.Operation != nil {
+	if p.state.Operation != nil {
 		return
 	}
 	for i := range p.state.Backends {
@@ -297,7 +280,5 @@ func reportBlockedFailover(p *pass) {
 // setNotReplaced records why a lost primary is not being replaced. The code is cause.NotReplaced or
 // cause.NotReplacedYet. Each change of the cause creates an event.
 func (p *pass) setNotReplaced(old *cluster.Backend, code cause.Code, why *cause.Cause) {
-	if p.state.Format >= cluster.Release020 {
-		p.proposeProblem(cluster.Problem{Kind: cluster.ProblemNotReplaced, Backend: old.Name, Cause: &cause.Cause{Code: code, Inner: why}}, false)
-	}
+	p.proposeProblem(cluster.Problem{Kind: cluster.ProblemNotReplaced, Backend: old.Name, Cause: &cause.Cause{Code: code, Inner: why}}, false)
 }

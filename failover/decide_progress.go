@@ -71,7 +71,7 @@ func (c candidate) hasWALOf(other candidate) bool {
 
 // soonestOfEquals returns best, or a standby that has as much WAL and would accept writes clearly sooner.
 func (p *pass) soonestOfEquals(best *candidate, reported []candidate, old string) *candidate {
-	if p.operatorChose(best) || p.state.Format < cluster.Release130 { // earlier agents report no estimate
+	if p.operatorChose(best) {
 		return best
 	}
 	equals := slices.DeleteFunc(p.alternatives(reported, old), func(c candidate) bool { return !c.hasWALOf(*best) })

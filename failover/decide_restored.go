@@ -11,7 +11,7 @@ import (
 // more WAL. The agent keeps the server stopped, and a failover follows by the ordinary rules.
 func quarantineRestoredPrimary(p *pass) {
 	b := p.state.Backend(p.state.LastPrimary())
-	if b == nil || !p.mayIntervene() || p.state.Format < cluster.Release110 {
+	if b == nil || !p.mayIntervene() {
 		return
 	}
 	o, _ := p.readyObservation(b)

@@ -37,7 +37,7 @@ func (p *pass) expectedToBeDown(b *cluster.Backend) bool {
 func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	agent := p.agentReport(b)
 	wasShutDown := agent != nil && agent.Postmaster != cluster.PostmasterKilled && p.views[b.Name].finding.verdict == verdictDead
-	if p.state.Format < cluster.Release100 || !wasShutDown || b.Role != cluster.RoleUnknown {
+	if !wasShutDown || b.Role != cluster.RoleUnknown {
 		return false
 	}
 	if o := p.state.Operation; o != nil {

@@ -7,12 +7,8 @@ import (
 )
 
 // silentFor returns the longest time for which any voter's probes of a backend have had no response, or its
-// blockage if that is longer. The history of failovers counts that time as time without writes. The result is 0 while
-// the State's format level is below Release020, because older members cannot decode Command.Silent.
+// blockage if that is longer. The history of failovers counts that time as time without writes.
 func (p *pass) silentFor(b *cluster.Backend) time.Duration {
-	if p.state.Format < cluster.Release020 {
-		return 0
-	}
 	var silent time.Duration
 	for _, l := range p.evidence(b, p.memberProbes(b)).views {
 		silent = max(silent, l.unanswered)

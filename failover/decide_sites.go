@@ -15,7 +15,7 @@ const siteWait = 2 * time.Second
 // and end when none has one. In between, a member without one keeps its recorded site, so that a single outdated
 // file does no harm.
 func (p *pass) recordSites() {
-	if p.state.Format < cluster.Release120 || p.state.Operation != nil {
+	if p.state.Operation != nil {
 		return
 	}
 	allVoters := func(labeled bool) bool {

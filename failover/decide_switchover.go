@@ -228,7 +228,7 @@ func finishStopPhase(p *pass) {
 // continuesAsFailover reports whether the old primary, whose agent has reported l, cannot shut down because it cannot
 // write its files. unclean is true if the shutdown has failed or stands still.
 func (p *pass) continuesAsFailover(o *cluster.Operation, l *cluster.Local, unclean bool) bool {
-	if p.state.Format < cluster.Release101 || l == nil {
+	if l == nil {
 		return false
 	}
 	storageFailed := unclean && l.Storage != ""

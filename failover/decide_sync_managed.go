@@ -13,7 +13,7 @@ import (
 // command records the choice, and a second command records that it is in effect. In between, a failover must
 // also consider the previous standbys (S5).
 func manageSyncStandbys(p *pass) {
-	if p.state.Format < cluster.Release100 || p.state.Operation.BarrierBegun() {
+	if p.state.Operation.BarrierBegun() {
 		return
 	}
 	rule, g, primary := p.syncRule(), p.state.Guarantee, p.state.Backend(p.state.Primary)
@@ -303,11 +303,7 @@ func (p *pass) commitsAtRisk(reported []candidate, old string) string {
 
 // withLossAdvice adds the operator's choices to risk, which describes commits that all candidates may lack.
 func (p *pass) withLossAdvice(risk string, reported []candidate) *cause.Cause {
-	c := &cause.Cause{Code: cause.CommitsAtRisk, Quote: risk, Standby: slices.MaxFunc(reported, compareCandidates).name}
-	if p.state.Format < cluster.Release130 { // earlier releases lack the code
-		return cause.Quote(c.String())
-	}
-	return c
+	return &cause.Cause{Code: cause.CommitsAtRisk, Quote: risk, Standby: slices.MaxFunc(reported, compareCandidates).name}
 }
 
 // acceptedStandby returns the standby that an operator has chosen with --accept-loss, or "" if there is

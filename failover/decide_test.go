@@ -48,20 +48,20 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 //   - starting, refused, or dead followed by the number of failed probes
 //   - moved, for a primary at an address that the backend no longer has
 //
-// A member reports only that much, like an older release, unless its line contains "asks". A probe can then
+// Each probe carries the evidence that a member would report with it. In a report, a probe can
 // also be silent=SECONDS (a query is pending) or cut=SECONDS (the host does not acknowledge it either), or
 // have nologin=SECONDS or heard=SECONDS. Other attributes are no-monitor (the monitor's login is refused),
 // idle (a standby does not stream), lag=BYTES, and last=LSN (the last known position of an unresponsive
 // primary).
 //
-// WHAT for an agent can have postmaster=STATE, and idle=, works= or frozen=SECONDS while the server does not
+// WHAT for an agent can have postmaster=STATE if the server's state does not imply it, and idle=, works= or frozen=SECONDS while the server does not
 // respond to it. For a primary it can have followers=NAME+NAME (the streaming standbys), in-force (the
 // Guarantee is in effect), renamed (the standbys use their unique names) and impostor=NAME (an impostor has
 // confirmed commits as that backend). slots=NAME+NAME are its logical slots. It can be followed by the fields of
 // cluster.LogicalReport: confirm=NAME+NAME, gone=NAME+NAME, listed (InForce), lapsed and consumed.
 func TestDecide(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		s := &script{now: testStart, format: cluster.Format}
+		s := &script{now: testStart}
 		datadriven.RunTest(t, path, s.run)
 	})
 }
@@ -71,7 +71,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	switch d.Cmd {
 	case "state":
 		s.state, s.reports, s.now, s.known, s.last = parseState(t, d), nil, testStart, Known{}, cluster.State{}
-		s.state.Format, s.since = s.format, testStart.Add(-time.Hour)
+		s.since = testStart.Add(-time.Hour)
 		return show(&s.state)
 	case "operator":
 		return s.operator(t, d)
@@ -86,7 +86,6 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 
 // script holds the state of one script file while it runs.
 type script struct {
-	format   int // highest format level of the members
 	state    cluster.State
 	now      time.Time
 	since    time.Time
@@ -163,10 +162,6 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 	} else {
 		in.Voters = []string{"m1"}
 		in.Reports = reportOf(s.now, s.state.Epoch, slices.Collect(maps.Values(parseObservations(t, d))))
-	}
-	for member, r := range in.Reports {
-		r.Format = min(r.Format, s.format)
-		in.Reports[member] = r
 	}
 	s.known = s.known.Hear(&s.state, in.Reports, s.since, s.now)
 	in.Known = s.known

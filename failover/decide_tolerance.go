@@ -85,7 +85,7 @@ func recordTolerance(p *pass) {
 	if p.managed() || p.in.Mode == ModePatroni || p.in.Mode == ModeOff {
 		c.Tolerance = p.in.Tolerance
 	}
-	if c.Tolerance != p.state.Tolerance && c.Known(&p.state) && !slices.ContainsFunc(p.in.Voters, p.interrupted) {
+	if c.Tolerance != p.state.Tolerance && !slices.ContainsFunc(p.in.Voters, p.interrupted) {
 		p.propose(c)
 	}
 }
@@ -101,7 +101,7 @@ func recordSilences(p *pass) {
 			}
 		}
 	}
-	if oldest < timing.ReturnMargin || !c.Known(&p.state) {
+	if oldest < timing.ReturnMargin {
 		return
 	}
 	if p.state.Operation == nil && !slices.ContainsFunc(p.in.Voters, p.interrupted) {

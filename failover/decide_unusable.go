@@ -333,5 +333,5 @@ func (p *pass) storageFails(o *cluster.Operation) bool {
 		return true
 	}
 	old := p.state.Backend(o.Old)
-	return p.state.Format >= cluster.Release101 && !p.state.OnDisk(old.Name) && p.whyCannotWrite(old, 0) != nil
+	return !p.state.OnDisk(old.Name) && p.whyCannotWrite(old, 0) != nil
 }

@@ -24,7 +24,7 @@ func (p *pass) whyNoUpgrade(o *cluster.Operation) string {
 func (p *pass) crashedInUpgrade() bool {
 	l := p.agentReport(p.state.Backend(p.state.Operation.Old))
 	controlShowsCrash := l.Crashed() && l.SystemID != 0
-	return p.state.Upgrading() != nil && p.state.Format >= cluster.Release120 && controlShowsCrash
+	return p.state.Upgrading() != nil && controlShowsCrash
 }
 
 // consumerWait is how much longer than hold.drain an upgrade waits for the consumers of logical slots. Many confirm

@@ -135,7 +135,7 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 		sinceWALMessage: p.sinceLastWALMessage(b), sinceStandbyResponse: p.sinceStandbysResponded(b), primary: b.Name == p.in.State.Primary, agent: b.Agent, local: p.agentReport(b),
 	}
 	lostPrimary := b.Name == p.in.State.LastPrimary() && b.Status == cluster.StatusDown
-	e.awaitsReplacement = lostPrimary && p.state.Format >= cluster.Release140 && p.someStandbyAdmits(b)
+	e.awaitsReplacement = lostPrimary && p.someStandbyAdmits(b)
 	if p.voter(b.Agent) && !p.in.present(b.Agent) {
 		e.agentSilent = p.absence(b.Agent)
 	}
@@ -162,7 +162,7 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	}
 	for _, s := range probes {
 		if s.voter {
-			v := s.view(p.in.Now, p.in.Timeout)
+			v := s.view(p.in.Now)
 			distrusted := slices.ContainsFunc(p.in.Reports[s.member].Certificates, func(f cluster.CertificateFault) bool { return f.Rejected && f.Backend == b.Name })
 			v.rejected = s.Alive && !s.Ready && !s.StartsOrStops && (s.LoginRefused != "" || distrusted)
 			e.views = append(e.views, v)
@@ -182,21 +182,12 @@ func (p *pass) someStandbyAdmits(primary *cluster.Backend) bool {
 }
 
 // view converts a member's probe to a memberView whose ages are relative to now.
-func (s *memberProbe) view(now time.Time, timeout time.Duration) memberView {
+func (s *memberProbe) view(now time.Time) memberView {
 	l := memberView{
 		member: s.member, answers: s.Alive, refused: s.Refused, probeAge: now.Sub(s.at), failures: s.Failures, err: s.Error,
 		sinceResponse: forever, admitted: s.Ready,
 	}
 	e := s.Evidence
-	if e == nil {
-		l.olderRelease = true
-		if s.Alive {
-			l.sinceResponse = l.probeAge
-		} else {
-			l.unanswered = l.probeAge + s.Took + time.Duration(max(s.Failures-1, 0))*timeout
-		}
-		return l
-	}
 	// Add the time since the report to the age of the last response. Do not add it to the ages of pending
 	// requests, because the server may have responded in the meantime.
 	if e.Answered > 0 {
@@ -227,7 +218,7 @@ func (p *pass) sinceStandbysResponded(b *cluster.Backend) (longest time.Duration
 		}
 		for _, r := range p.in.Reports {
 			for _, s := range r.Probes {
-				if s.Backend == standby.Name && s.Evidence != nil && s.Evidence.Answered > 0 {
+				if s.Backend == standby.Name && s.Evidence.Answered > 0 {
 					since = min(since, p.in.Now.Sub(r.At)+s.Evidence.Answered)
 				}
 			}

@@ -196,7 +196,7 @@ func lastWALMessage(s *cluster.State, reports map[string]cluster.Reported) (last
 	for _, r := range reports {
 		for i := range r.Probes {
 			p := &r.Probes[i]
-			standbyHeard := p.Backend != s.Primary && p.Evidence != nil && p.Evidence.Heard > 0
+			standbyHeard := p.Backend != s.Primary && p.Evidence.Heard > 0
 			if standbyHeard && r.At.Add(-p.Evidence.Heard).After(last) {
 				last = r.At.Add(-p.Evidence.Heard)
 			}

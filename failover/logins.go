@@ -53,7 +53,7 @@ func (l loginTurn) next(in *Input, b *cluster.Backend) (loginTurn, bool) {
 func (in *Input) loginFailed(member, backend string) bool {
 	for _, s := range in.Reports[member].Probes {
 		if s.Backend == backend {
-			unanswered := s.Evidence != nil && s.Evidence.NoLogin > 0
+			unanswered := s.Evidence.NoLogin > 0
 			return unanswered || s.StartsOrStops
 		}
 	}

@@ -20,7 +20,7 @@ func TestLoginTurns(t *testing.T) {
 		in.Reports = map[string]cluster.Reported{}
 		for _, m := range []string{"m1", "m2", "m3"} {
 			r := cluster.Reported{At: in.Now}
-			if r.Probes = []cluster.ProbeResult{{Backend: "h1", Evidence: &cluster.Evidence{}}}; waits[m] {
+			if r.Probes = []cluster.ProbeResult{{Backend: "h1", Evidence: cluster.Evidence{}}}; waits[m] {
 				r.Probes[0].Evidence.NoLogin = time.Second
 			}
 			r.Local, r.Probes[0].StartsOrStops = &local, m == refused

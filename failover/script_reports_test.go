@@ -28,6 +28,7 @@ func reportOf(now time.Time, epoch uint64, all []cluster.Observation) map[string
 		}
 		r.Probes = append(r.Probes, probe)
 	}
+	addEvidence(&r.Report)
 	return map[string]cluster.Reported{"m1": r}
 }
 
@@ -56,9 +57,7 @@ func (s *script) parseReports(t *testing.T, d *datadriven.TestData) map[string]c
 			s.parseItem(t, d, &r.Report, strings.Fields(item))
 		}
 		addSync(t, &r.Report)
-		if strings.Contains(items, "asks") {
-			addEvidence(&r.Report)
-		}
+		addEvidence(&r.Report)
 		all[member] = r
 	}
 	return all
@@ -131,7 +130,6 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 		r.NoReaders = "h2 is further behind than balance.max_lag"
 	case "drained":
 		r.Drained = id
-	case "asks":
 	case "old-file":
 		r.Config = "old"
 	case "version":
@@ -216,18 +214,17 @@ func addSync(t *testing.T, r *cluster.Report) {
 	}
 }
 
-// addEvidence adds to each probe the Evidence that a member of a newer release reports.
+// addEvidence completes the Evidence of each probe, as package health would.
 func addEvidence(r *cluster.Report) {
 	for i := range r.Probes {
 		v := &r.Probes[i]
-		if v.Evidence == nil {
-			v.Evidence = &cluster.Evidence{}
-		}
 		if v.Alive && v.Evidence.Answered == 0 {
 			v.Evidence.Answered = 100 * time.Millisecond
 		}
 		if v.Refused {
 			v.Evidence.Unanswered = time.Duration(v.Failures-1)*time.Second + 1
+		} else if !v.Alive && v.Evidence.Unanswered == 0 {
+			v.Evidence.Unanswered = time.Duration(v.Failures) * time.Second
 		}
 	}
 }
@@ -261,18 +258,15 @@ func parseProbe(t *testing.T, d *datadriven.TestData, w []string) cluster.ProbeR
 			v.Failures, v.Refused, v.Error = 1, true, "connection refused"
 		case "silent", "cut":
 			n := time.Duration(atoi(t, value)) * time.Second
-			v.Failures, v.Error, v.Evidence = atoi(t, value), "timeout", &cluster.Evidence{Answered: n + time.Second/2, Unanswered: n}
+			v.Failures, v.Error, v.Evidence = atoi(t, value), "timeout", cluster.Evidence{Answered: n + time.Second/2, Unanswered: n}
 			if key == "cut" {
 				v.Evidence.Unacknowledged = n
 			}
 		case string(cluster.RejectedConnection), string(cluster.SilentConnection), string(cluster.LocalPorts):
-			v.Evidence = &cluster.Evidence{Blockage: parseBlockage(t, word)}
+			v.Evidence = cluster.Evidence{Blockage: parseBlockage(t, word)}
 		case "nologin":
-			v.Evidence = &cluster.Evidence{NoLogin: time.Duration(atoi(t, value)) * time.Second}
+			v.Evidence = cluster.Evidence{NoLogin: time.Duration(atoi(t, value)) * time.Second}
 		case "heard":
-			if v.Evidence == nil {
-				v.Evidence = &cluster.Evidence{}
-			}
 			v.Evidence.Heard = time.Duration(atoi(t, value))*time.Second + 1
 		case "times":
 			v.Failures = atoi(t, value)
@@ -316,6 +310,11 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 	if err := l.Server.UnmarshalText([]byte(w[0])); err != nil || l.Server.String() != w[0] {
 		d.Fatalf(t, "local %q", w[0])
 	}
+	if l.ServerIs(cluster.ServerStopped, cluster.ServerMissing) {
+		l.Postmaster = cluster.PostmasterGone
+	} else if !l.ServerIs(cluster.ServerUnknown, cluster.ServerBusy) {
+		l.Postmaster = cluster.PostmasterRunning
+	}
 	for _, word := range w[1:] {
 		key, value, _ := strings.Cut(word, "=")
 		switch key {
@@ -345,7 +344,7 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 		case "was-primary":
 			l.WasPrimary = true
 		case "postmaster":
-			if err := l.Postmaster.UnmarshalText([]byte(value)); err != nil || l.Postmaster == cluster.PostmasterUnknown {
+			if err := l.Postmaster.UnmarshalText([]byte(value)); err != nil || l.Postmaster.String() != value {
 				d.Fatalf(t, "postmaster %q", value)
 			}
 		case "age":

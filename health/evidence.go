@@ -30,12 +30,12 @@ func (p *prober) recordEvidence(a outcome) {
 
 // evidence returns the timing data that the leader uses to decide whether the backend has failed, with ages
 // relative to now. seen is the result of the last successful probe, or nil.
-func (p *prober) evidence(now time.Time, seen *serverInfo) *cluster.Evidence {
+func (p *prober) evidence(now time.Time, seen *serverInfo) cluster.Evidence {
 	p.mu.Lock()
 	answered, asked, unreached, noLogin := p.mu.answered, p.mu.failed, p.mu.unreached, p.mu.noLogin
 	blockage := p.mu.blockage.Report(now)
 	p.mu.Unlock()
-	e := &cluster.Evidence{Unacknowledged: since(now, unreached), NoLogin: since(now, noLogin), Blockage: blockage}
+	e := cluster.Evidence{Unacknowledged: since(now, unreached), NoLogin: since(now, noLogin), Blockage: blockage}
 	if c := p.retained.Load(); c != nil && !c.Ended() {
 		// While the probe connection is open, measure the server's silence from the query that is pending on
 		// it. That query may still get a response, while a failed login cannot.

@@ -21,8 +21,8 @@ const (
 	loginTimeout = 10 * time.Second
 	// The leader asks one member after the other to test a new login, at intervals of unrequestedLoginEvery.
 	// If a prober's turn has not come for two such rounds, and at least for loginRequestTimeout, it assumes
-	// that there is no leader or that the leader runs an older version. It then logs in once per round on its
-	// own. Either way, the rate of logins on a server does not depend on the number of members.
+	// that there is no leader. It then logs in once per round on its own.
+	// Either way, the rate of logins on a server does not depend on the number of members.
 	loginRequestTimeout   = time.Minute
 	unrequestedLoginEvery = 10 * time.Second
 )

@@ -148,10 +148,10 @@ func TestEvidence(t *testing.T) {
 		evidence := func() cluster.Evidence {
 			t.Helper()
 			s := m.ProbeResults()
-			if len(s) != 1 || s[0].Evidence == nil {
+			if len(s) != 1 {
 				t.Fatalf("%+v", s)
 			}
-			return *s[0].Evidence
+			return s[0].Evidence
 		}
 		if e := evidence(); e != (cluster.Evidence{Answered: 1}) {
 			t.Errorf("it answers: %+v", e)

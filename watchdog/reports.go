@@ -106,8 +106,7 @@ func (w *Watchdog) memberOf(id string) string {
 type probeRequest struct {
 	To      string `json:"to"`
 	Backend string `json:"backend"`
-	// Kept allows the member to probe on its existing connection instead of logging in. Leaders that run an
-	// older version never set it and always get a new login.
+	// Kept allows the member to probe on its existing connection instead of logging in.
 	Kept bool `json:"kept,omitempty"`
 }
 
@@ -235,7 +234,7 @@ func withoutCounters(r cluster.Report) cluster.Report {
 	r.Probes = slices.Clone(r.Probes)
 	for i := range r.Probes {
 		s := &r.Probes[i]
-		s.Age, s.Took, s.LSN, s.LagBytes, s.Evidence, s.Run = 0, 0, 0, 0, nil, cluster.Run{}
+		s.Age, s.Took, s.LSN, s.LagBytes, s.Evidence, s.Run = 0, 0, 0, 0, cluster.Evidence{}, cluster.Run{}
 		s.PostmasterAt = s.PostmasterAt.UTC().Round(0)
 	}
 	if r.Local != nil {

@@ -198,7 +198,7 @@ func (p *virtualProcess) probeResults() (all []cluster.ProbeResult) {
 	for _, b := range c.backends {
 		r := cluster.ProbeResult{
 			Backend: b.Name, Address: b.Address, Age: age, Took: c.roundTrip, Seen: true, Alive: true, Ready: true,
-			Role: cluster.RolePrimary, SystemID: virtualSystem, Timeline: 1, LSN: virtualLSN, Evidence: &cluster.Evidence{Answered: age},
+			Role: cluster.RolePrimary, SystemID: virtualSystem, Timeline: 1, LSN: virtualLSN, Evidence: cluster.Evidence{Answered: age},
 		}
 		if b.Name != virtualPrimary {
 			r.Role, r.Streaming, r.Evidence.Heard = cluster.RoleStandby, true, age
@@ -206,7 +206,7 @@ func (p *virtualProcess) probeResults() (all []cluster.ProbeResult) {
 		if d := c.silence.Load().hides(p.host.name, b.Name); d >= c.keys.ProbeTimeout {
 			r = cluster.ProbeResult{
 				Backend: b.Name, Address: b.Address, Age: 1, Took: c.keys.ProbeTimeout, Seen: true, Error: "timeout", Failures: 1,
-				Evidence: &cluster.Evidence{Answered: d, Unanswered: d, Unacknowledged: d},
+				Evidence: cluster.Evidence{Answered: d, Unanswered: d, Unacknowledged: d},
 			}
 		} else if b.Name != virtualPrimary {
 			r.Evidence.Heard = max(age, c.silence.Load().hides(b.Name, virtualPrimary))

@@ -103,15 +103,7 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 
 // usesCommand reports whether the rebuild t runs agent.rebuild_command.
 func (a *Agent) usesCommand(t *task) bool {
-	if len(a.cfg.RebuildCommand) == 0 || t.step.FromPrimary {
-		return false
-	}
-	// The leader of an earlier release would end the rebuild before the replay.
-	if t.state.Format < cluster.Release120 {
-		a.log.Warn("using pg_basebackup instead of agent.rebuild_command, which needs pgproxy 1.2.0 on all members")
-		return false
-	}
-	return true
+	return len(a.cfg.RebuildCommand) > 0 && !t.step.FromPrimary
 }
 
 // beginRebuild makes room for the rebuild s and records it. old is the previous record, or nil.

@@ -45,7 +45,7 @@ func (a *Agent) Rehearse(request cluster.UpgradeRequest) cluster.Rehearsal {
 	}
 	var shared *cluster.Shared
 	if err == nil {
-		shared, err = convertShared(a.deps.State(), h.Plan)
+		shared = convertShared(a.deps.State(), h.Plan)
 	}
 	if err != nil {
 		return cluster.Rehearsal{Failed: err.Error()}

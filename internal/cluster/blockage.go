@@ -102,7 +102,7 @@ func (r Report) BlockageToServer(b *Backend) Blockage {
 // ConnectionsTo returns the blockage of the reporting member's new connections to a server.
 func (r Report) ConnectionsTo(b *Backend) Blockage {
 	for i := range r.Probes {
-		if p := &r.Probes[i]; p.Backend == b.Name && p.Address == b.Address && p.Evidence != nil {
+		if p := &r.Probes[i]; p.Backend == b.Name && p.Address == b.Address {
 			return p.Evidence.Blockage
 		}
 	}

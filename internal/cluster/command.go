@@ -283,7 +283,6 @@ func (c Command) For(s *State) Command {
 	if c.Cause != nil {
 		c.Reason, c.Cause = s.stored(c.Cause)
 	}
-	c.Unlogged = c.Unlogged && s.Format >= Release140
 	return c
 }
 

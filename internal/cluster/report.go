@@ -15,7 +15,7 @@ type Report struct {
 	Format  int           `json:"format"`            // highest format level that the member can read
 	Up      time.Duration `json:"up"`                // time since the member's process started
 	Epoch   uint64        `json:"epoch"`             // epoch of the last State that the member has applied
-	// Leaderless is the part of Up that passed before the member first had a leader. Releases before 1.5.0 report 0.
+	// Leaderless is the part of Up that passed before the member first had a leader.
 	Leaderless time.Duration `json:"leaderless,omitempty"`
 	// Site is the site in the member's configuration file. Decisions use State.Sites instead.
 	Site string `json:"site,omitempty"`
@@ -31,8 +31,7 @@ type Report struct {
 	Managed bool   `json:"managed,omitempty"` // the member runs with failover.mode managed; never set before Release101
 	// Keys holds the running values of the configuration keys that must be equal on all members.
 	Keys map[string]string `json:"keys,omitempty"`
-	// Compared holds the other keys that should be equal, and the client rules. It is nil for a witness and for a
-	// member of an earlier release.
+	// Compared holds the other keys that should be equal, and the client rules. It is nil for a witness.
 	Compared Values `json:"compared,omitzero"`
 	// Shared is the revision of the shared configuration that is in effect on the member. Closed is true if the
 	// member admits no client, because it cannot apply the current one. Unlike Fault, that does not affect its server.
@@ -60,8 +59,7 @@ type Report struct {
 	// Unwatched is the number of databases in use that exceed the member's limit on listeners for schema changes.
 	Unwatched int `json:"unwatched,omitempty"`
 
-	// Outcome tells whether logins and commits through this member succeed. It is nil for a witness and for a
-	// member of an earlier release.
+	// Outcome tells whether logins and commits through this member succeed. It is nil for a witness.
 	Outcome *Outcome `json:"outcome,omitempty"`
 	// Fault describes an error that keeps the member itself from working, such as a data_dir that is not
 	// writable.
@@ -106,7 +104,6 @@ type Report struct {
 	Patroni *PatroniReport `json:"patroni,omitempty"` // nil unless the member's failover.mode is patroni
 
 	// Pause is non-nil while the member is enforcing a pause, that is, it starts no statement on the primary.
-	// Members of the first release never set it.
 	Pause *PauseReport `json:"pause,omitempty"`
 }
 
@@ -141,19 +138,19 @@ type ProbeResult struct {
 	LagBytes     uint64    `json:"lag_bytes,omitempty"`
 	PostmasterAt time.Time `json:"postmaster_at,omitzero"`
 	Streaming    bool      `json:"streaming,omitempty"` // the standby is streaming, according to itself or to its primary
-	// SyncState is pg_stat_replication.sync_state. It is sent for leaders of the first release, which do not
-	// read Sync.
+	// SyncState is pg_stat_replication.sync_state. A change of it makes the member report at once.
 	SyncState string `json:"sync_state,omitempty"`
 	SyncNames string `json:"sync_names,omitempty"` // synchronous_standby_names, if the server is a primary
 	// Sync describes the synchronous standbys if the server is the recorded primary. It is nil if they are
-	// unknown or the member runs an older release.
+	// unknown.
 	Sync *SyncView `json:"sync,omitempty"`
 	// LoginRefused is the server's error message if it rejects logins of the monitor role.
 	LoginRefused string `json:"login_refused,omitempty"`
 	// CommitWaits is true if a commit on this primary has waited for a synchronous standby since the previous
 	// probe.
-	CommitWaits bool      `json:"commit_waits,omitempty"`
-	Evidence    *Evidence `json:"evidence,omitempty"` // nil if the member runs an older release
+	CommitWaits bool `json:"commit_waits,omitempty"`
+	// Evidence is sent even if it is zero, because a leader of 1.5.0 judges a probe without it by other rules.
+	Evidence Evidence `json:"evidence"`
 
 	StartsOrStops bool   `json:"starts_or_stops,omitempty"`
 	NoPositions   string `json:"no_positions,omitempty"`
@@ -282,7 +279,7 @@ type Postmaster uint8
 
 // The states of a postmaster.
 const (
-	PostmasterUnknown  Postmaster = iota // the agent runs an older release, or could not inspect the process
+	PostmasterUnknown  Postmaster = iota // the agent could not inspect the process
 	PostmasterGone                       // there is no postmaster; other processes of the server may remain
 	PostmasterRunning                    // the postmaster is running
 	PostmasterStopping                   // the postmaster has received a shutdown request
@@ -311,13 +308,12 @@ type Local struct {
 	Server  ServerState   `json:"server"`
 
 	Postmaster Postmaster `json:"postmaster,omitzero"`
-	// Processes describes what the server's processes are doing. It is nil if the agent runs an older release
-	// or has not queried the server.
+	// Processes describes what the server's processes are doing. It is nil if the agent has not queried the server.
 	Processes *ProcessEvidence `json:"processes,omitempty"`
 	// Clean is true if pg_control shows a clean shutdown, that is, the state "shut down" or "shut down in
 	// recovery".
 	Clean bool `json:"clean,omitempty"`
-	// WasPrimary is true if a stopped server was a primary when it stopped. Older releases do not set it.
+	// WasPrimary is true if a stopped server was a primary when it stopped.
 	WasPrimary bool   `json:"was_primary,omitempty"`
 	SystemID   uint64 `json:"system_id,omitempty"`
 	Timeline   uint32 `json:"timeline,omitempty"`
@@ -478,8 +474,7 @@ type Local struct {
 	// leaves it stopped, so that the other host takes over.
 	CrashedAgain bool `json:"crashed_again,omitempty"`
 
-	// Readiness is nil until the agent has checked its server, while the server is not running, and for an agent of
-	// a release before 1.4.0.
+	// Readiness is nil until the agent has checked its server, and while the server is not running.
 	Readiness *Readiness `json:"readiness,omitempty"`
 	// StaysStopped is true if the agent does not start the server, because an operator has shut it down.
 	StaysStopped bool `json:"stays_stopped,omitempty"`

@@ -31,7 +31,7 @@ type Run struct {
 	// Replicated is the furthest position that a standby has replayed from this postmaster. It is the end of a
 	// complete, flushed record, so crash recovery always reaches it.
 	Replicated LSN `json:"replicated,omitempty"`
-	// Ended changes whenever a transaction with a transaction ID ends. It is 0 if the member runs a release before 1.5.0.
+	// Ended changes whenever a transaction with a transaction ID ends.
 	Ended uint64 `json:"ended,omitempty"`
 }
 

@@ -9,8 +9,7 @@ type RestartCheck struct {
 	Limits []Limit `json:"limits"`
 	// Overrides is true if the agent can start a standby with higher limits than its files have.
 	Overrides bool `json:"overrides,omitempty"`
-	// Files holds the settings that need a restart, as the configuration files spell them. It is nil for an agent
-	// of an earlier release.
+	// Files holds the settings that need a restart, as the configuration files spell them.
 	Files Values `json:"files,omitzero"`
 	// Rejected lists the shared settings that the agent has undone.
 	Rejected []Rejection `json:"rejected,omitempty"`

@@ -27,7 +27,7 @@ const LongReplay = 3 * time.Second
 type Work struct {
 	Kind WorkKind      `json:"kind,omitempty"` // empty if the server has no such work
 	For  time.Duration `json:"for,omitempty"`
-	// Idle is the time since this or the previous work began or last advanced. It is 0 for an agent of an earlier release.
+	// Idle is the time since this or the previous work began or last advanced.
 	Idle     time.Duration `json:"idle,omitempty"`
 	Bytes    uint64        `json:"bytes,omitempty"`    // read and written so far
 	Fraction float64       `json:"fraction,omitempty"` // share of the WAL that a crash recovery has replayed

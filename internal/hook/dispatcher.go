@@ -208,9 +208,6 @@ func (d *Dispatcher) lead(ctx context.Context) {
 
 func (d *Dispatcher) propose(ctx context.Context, change cluster.OutboxChange) error {
 	c := cluster.Command{Kind: cluster.KindOutbox, At: time.Now(), Outbox: &change}
-	if s := d.deps.Cluster.State(); !c.Known(s) {
-		return fmt.Errorf("the cluster state has format %d until all members run release 1.0.1 or later", s.Format)
-	}
 	_, err := d.deps.Cluster.Propose(ctx, c)
 	return err
 }

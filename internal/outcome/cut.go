@@ -105,7 +105,7 @@ func lacksPath(r cluster.Report, s *cluster.State) bool {
 	f := r.Outcome.Failing()
 	return f != nil && f.Step == cluster.StepLogin && slices.ContainsFunc(r.Probes, func(p cluster.ProbeResult) bool {
 		e := p.Evidence
-		return p.Backend == s.Primary && !p.Alive && e != nil && e.Unanswered >= s.Timers().SiteCut() && (p.Refused || e.Unacknowledged >= s.Timers().PathLost())
+		return p.Backend == s.Primary && !p.Alive && e.Unanswered >= s.Timers().SiteCut() && (p.Refused || e.Unacknowledged >= s.Timers().PathLost())
 	})
 }
 

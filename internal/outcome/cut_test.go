@@ -29,7 +29,7 @@ func newCutScene() *cutScene {
 		east: cluster.Report{Outcome: &cluster.Outcome{Committed: time.Second}, Links: []cluster.Link{{Held: true}}},
 		west: cluster.Report{
 			Outcome: &cluster.Outcome{Failure: &cluster.Failure{Step: cluster.StepLogin}},
-			Probes:  []cluster.ProbeResult{{Backend: "h1", Evidence: &cluster.Evidence{Unanswered: 8 * time.Second, Unacknowledged: 8 * time.Second}}},
+			Probes:  []cluster.ProbeResult{{Backend: "h1", Evidence: cluster.Evidence{Unanswered: 8 * time.Second, Unacknowledged: 8 * time.Second}}},
 		},
 	}
 	s.Cut = Cut{

@@ -70,7 +70,7 @@ type lastProbe struct {
 
 // evidence returns the timing evidence that accompanies the last probe result. A host's kernel acknowledges
 // packets as long as the host has power and the links work.
-func (g *lastProbe) evidence(m *member, v *server) *cluster.Evidence {
+func (g *lastProbe) evidence(m *member, v *server) cluster.Evidence {
 	now := m.clock()
 	if m.sim.acknowledges(m, v) {
 		g.unheard = time.Time{}
@@ -81,7 +81,7 @@ func (g *lastProbe) evidence(m *member, v *server) *cluster.Evidence {
 		}
 		return max(now.Sub(t), 1)
 	}
-	e := &cluster.Evidence{Answered: since(g.answered), Unanswered: since(g.waits), Unacknowledged: since(g.unheard)}
+	e := cluster.Evidence{Answered: since(g.answered), Unanswered: since(g.waits), Unacknowledged: since(g.unheard)}
 	if g.heard > 0 {
 		e.Heard = g.heard + since(g.answered)
 	}
@@ -373,9 +373,7 @@ func (m *member) probe(v *server, then func()) {
 				m.guard(func() {
 					if m.run == run && o.Alive {
 						g.answered, g.waits = m.clock(), time.Time{}
-						if g.heard = 0; o.Evidence != nil {
-							g.heard = o.Evidence.Heard
-						}
+						g.heard = o.Evidence.Heard
 					}
 					if m.run == run && m.clock().Sub(asked) < m.sim.keys.ProbeTimeout {
 						if o.Role == cluster.RolePrimary && m.state.Primary == v.name {

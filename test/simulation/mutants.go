@@ -127,9 +127,7 @@ func (m mutant) input(in failover.Input) failover.Input {
 		in.Reports = mutateReports(in.Reports, func(r *cluster.Report) {
 			r.Probes = slices.Clone(r.Probes)
 			for i := range r.Probes {
-				evidence := *r.Probes[i].Evidence
-				evidence.Unacknowledged = evidence.Unanswered
-				r.Probes[i].Evidence = &evidence
+				r.Probes[i].Evidence.Unacknowledged = r.Probes[i].Evidence.Unanswered
 			}
 		})
 	case witnessIsFit:

@@ -198,7 +198,7 @@ func (v *server) answer(answer func(cluster.ProbeResult, []cluster.SyncStandby))
 		}
 		if v.standby {
 			if o.Role, o.Streaming = cluster.RoleStandby, v.receiver != nil; o.Streaming {
-				o.Evidence = &cluster.Evidence{Heard: v.sim.now - v.receiver.heard + 1}
+				o.Evidence = cluster.Evidence{Heard: v.sim.now - v.receiver.heard + 1}
 			}
 		} else {
 			o.SyncNames, o.Run.Ended = v.list, v.log[len(v.log)-1].id

@@ -125,7 +125,7 @@ func (v View) replayedBeyondFork() bool {
 // A restored server is kept from clients and failovers only by that record, and the record makes a fallback to
 // pg_basebackup an event.
 func (v View) askLeader(s Step) Step {
-	if v.State == nil || v.State.Format < cluster.Release120 {
+	if v.State == nil {
 		return s
 	}
 	steadyPrimary := v.State.Primary != "" && v.State.Operation == nil

@@ -71,7 +71,7 @@ func (s *Snapshot) outlook() Outlook {
 	}
 	check := s.agent(to).Readiness
 	if check == nil {
-		return unknown(to.Name + " has not been checked yet, or its member runs an earlier release")
+		return unknown(to.Name + " has not been checked yet")
 	}
 	o := Outlook{Answer: AnswerYes, To: to.Name, Checked: s.Reports[to.Agent].At.Add(-check.Age).Round(time.Second)}
 	o.MayLoseCommits = !state.OnDisk(to.Name) && !s.Reports.HaveAllCommits(state)
@@ -89,11 +89,7 @@ func (s *Snapshot) outlook() Outlook {
 
 // withoutBound returns the remark that failover.max_loss cannot be applied, or "".
 func (s *Snapshot) withoutBound() string {
-	switch state := s.State; {
-	case state.Sync.Method != cluster.SyncNone:
-	case state.Format < cluster.Release150:
-		return ", without a limit until all members run release 1.5.0 or later"
-	case state.MaxLoss > 0 && state.Marks.Commits == nil:
+	if state := s.State; state.Sync.Method == cluster.SyncNone && state.MaxLoss > 0 && state.Marks.Commits == nil {
 		return ", without a limit until the leader has recorded the primary's commits"
 	}
 	return ""

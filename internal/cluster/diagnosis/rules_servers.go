@@ -305,10 +305,7 @@ func synchronous(s *Snapshot) []Finding {
 		return nil
 	}
 	why := "the members' configuration files differ, or the agent cannot query the primary"
-	switch {
-	case s.State.Format < cluster.Release100:
-		why = "a member has never reported to the leader, or runs an earlier release"
-	case s.Reports[b.Agent].Local == nil:
+	if s.Reports[b.Agent].Local == nil {
 		why = "the agent of the primary does not report"
 	}
 	f := found(Finding{Kind: "synchronous_not_in_effect", Backend: b.Name, Since: b.Since}, why)

@@ -67,7 +67,7 @@ func unfinishedRestart(s *Snapshot) []Finding {
 	text := "was interrupted; run it again to continue, or run pgproxy restart --cancel"
 	if running := v.RunningRestart(); running != "" {
 		text = running
-	} else if s.Reports == nil || s.State.Format < cluster.Release140 { // The owner is unknown.
+	} else if s.Reports == nil { // The owner is unknown.
 		text = "is unfinished"
 	}
 	if len(r.Due) > 0 {

@@ -159,7 +159,6 @@ func (v View) activities() []activity {
 		{standby, []Kind{Switchover, Leave, Restart, AutomaticRestart, Upgrade}},
 		{when(run != "", "pgproxy restart "+run+" (pgproxy restart --cancel ends it)"), []Kind{Switchover, Leave, Restart, Upgrade}},
 		{when(v.RestartUnfinished(), "a run of pgproxy restart is unfinished"), []Kind{AutomaticRestart}},
-		{when(s.Format < cluster.Release130, "not all members run release 1.3.0"), []Kind{AutomaticRestart}},
 		{when(s.FailoverOff, "failover is off"), []Kind{Handover, AutomaticRestart, Upgrade}},
 		{when(s.Paused != nil, "the primary is paused"), []Kind{AutomaticRestart, Upgrade}},
 		{when(s.UpPrimary() == nil, "no primary is up"), []Kind{Restart, AutomaticRestart, Upgrade}},

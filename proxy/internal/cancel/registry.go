@@ -130,7 +130,7 @@ func (r *Registry) find(pid uint32, secret []byte) *Entry {
 // not an error.
 //
 // A rate limit applies to forwarding keys that no member can have issued. They are forwarded at all because
-// members of an older release, or with another cluster secret during its rotation, generate other keys.
+// members with another cluster secret, during its rotation, generate other keys.
 func (r *Registry) Cancel(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
 	if known, err := r.CancelLocal(ctx, pid, secret); known {
 		return err

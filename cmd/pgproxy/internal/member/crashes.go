@@ -30,7 +30,7 @@ func (s *stack) reportCrashes(ctx context.Context) error {
 func (s *stack) reportCrash(ctx context.Context, backend string) {
 	s.log.Warn("the server has crashed and restarted; its server log has the cause", "backend", backend)
 	c := cluster.Command{Kind: cluster.KindCrashed, Backend: backend}
-	if _, _, leads := s.watchdog.Leading(); !leads || !c.Known(s.watchdog.State()) {
+	if _, _, leads := s.watchdog.Leading(); !leads {
 		return
 	}
 	if err := s.propose(ctx, c); err != nil && ctx.Err() == nil {

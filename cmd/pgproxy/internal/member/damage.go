@@ -33,7 +33,7 @@ func (s *stack) recordDamage(ctx context.Context) error {
 				c := cluster.Command{Kind: cluster.KindDamaged, Backend: b.Name, Reason: d.Message, Off: d.Standby == ""}
 				marks := b.Name == d.Standby && !known && b.Damage.Error == "" && b.Recovery == nil
 				withdraws := c.Off && b.Damage.Error == d.Message && b.Name != state.Primary
-				if (marks || withdraws) && c.Known(state) {
+				if marks || withdraws {
 					_ = s.propose(ctx, c) // The next such error tries again, and the log has this one.
 				}
 			}

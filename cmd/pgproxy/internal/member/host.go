@@ -230,31 +230,24 @@ func (m *member) confirm(ctx context.Context, backend string) error {
 }
 
 // reportLoss records in the cluster state which WAL this host's server is discarding, or why that is unknown.
-// It does nothing while a member may run a release that does not know that command.
 func (m *member) reportLoss(lost *cluster.Loss, unknown *cause.Cause) {
 	c := cluster.Command{Kind: cluster.KindLoss, Backend: m.ownBackend(), Lost: lost, Cause: unknown}.For(m.main.watchdog.State())
-	if !c.Known(m.main.watchdog.State()) {
-		return
-	}
 	if err := m.main.propose(context.Background(), c); err != nil {
 		m.main.log.Warn("cannot record the discarded WAL in the cluster state", "error", err)
 	}
 }
 
 // reportEndedSessions records in the cluster state which sessions this host's server terminated in order to
-// be promoted. It does nothing while a member may run a release that does not know that command.
+// be promoted.
 func (m *member) reportEndedSessions(sessions string) {
 	c := cluster.Command{Kind: cluster.KindSessionsEnded, Backend: m.ownBackend(), Reason: sessions}
-	if c.Known(m.main.watchdog.State()) {
-		_ = m.main.propose(context.Background(), c) // a failure is harmless, because the pgproxy log also lists the sessions
-	}
+	_ = m.main.propose(context.Background(), c) // a failure is harmless, because the pgproxy log also lists the sessions
 }
 
 // reportWALGivenUp records the event that this host's server has given up the WAL for a standby.
 func (m *member) reportWALGivenUp(standby string) {
-	if c := (cluster.Command{Kind: cluster.KindWALGivenUp, Backend: standby}); c.Known(m.main.watchdog.State()) {
-		_ = m.main.propose(context.Background(), c) // the log and the problem wal_given_up also report it
-	}
+	c := cluster.Command{Kind: cluster.KindWALGivenUp, Backend: standby}
+	_ = m.main.propose(context.Background(), c) // the log and the problem wal_given_up also report it
 }
 
 // ownBackend returns the name of the backend that this member's agent manages. The member must have an agent.

@@ -178,7 +178,7 @@ func (m *member) shutdownSwitchover(ctx context.Context, s *cluster.State, membe
 		c.Target, err = m.chooseStandby(ctx, s, members)
 	}
 	if err == nil && !s.OnDisk(c.Backend) {
-		c.Unlogged = m.warnOfUnlogged(ctx) && s.Format >= cluster.Release140
+		c.Unlogged = m.warnOfUnlogged(ctx)
 	}
 	if err == nil {
 		_, err = cluster.Apply(*s, c)

@@ -102,7 +102,7 @@ func (m *member) publishHost(ctx context.Context) error {
 		}
 		host, err := cfg.Host()
 		c := cluster.Command{Kind: cluster.KindHost, Host: &host}
-		if old := state.Host(cfg.Name); err == nil && old != host && !old.Removed && c.Known(state) && time.Now().Before(m.main.watchdog.LeaseEnd()) {
+		if old := state.Host(cfg.Name); err == nil && old != host && !old.Removed && time.Now().Before(m.main.watchdog.LeaseEnd()) {
 			err = m.main.propose(ctx, c)
 		}
 		if err != nil && ctx.Err() == nil && err.Error() != lastFailure {

@@ -152,20 +152,15 @@ func (m *member) reportFileProblems(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-changed:
-		case <-retry.C: // retry in case there was no leader or a member still ran an earlier release
+		case <-retry.C: // retry in case there was no leader
 		}
 	}
 }
 
 // recordFault records a problem of this member in the cluster state, or clears it if detail is empty.
 func (s *stack) recordFault(ctx context.Context, kind cluster.ProblemKind, detail string) {
-	c := cluster.Command{Kind: cluster.KindFault, Member: s.member.cfg.Name, Reason: detail}
-	// Leave Problem empty for ProblemFileFaulty. Up to cluster.Release020 that was the only kind of problem in
-	// this command, so the command did not name it.
-	if kind != cluster.ProblemFileFaulty {
-		c.Problem = kind
-	}
-	if state := s.watchdog.State(); c.Known(state) && state.Fault(c.Member, kind) != detail {
+	c := cluster.Command{Kind: cluster.KindFault, Member: s.member.cfg.Name, Problem: kind, Reason: detail}
+	if s.watchdog.State().Fault(c.Member, kind) != detail {
 		_ = s.propose(ctx, c) // the caller repeats a failed proposal
 	}
 }

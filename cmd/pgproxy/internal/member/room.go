@@ -2,7 +2,7 @@ package member
 
 import "context"
 
-// roomVerb asks a member to close server connections that are in a client's way. Releases up to 1.2.0 refuse it.
+// roomVerb asks a member to close server connections that are in a client's way.
 const roomVerb = "make-room"
 
 // askForRoom implements proxy.Deps.AskForRoom.

@@ -224,7 +224,7 @@ func (m *member) keepShared(ctx context.Context, doc *cluster.Shared) {
 	}
 	state := m.main.watchdog.State()
 	c := cluster.Command{Kind: cluster.KindShare, Member: m.cfg.Name, Shared: &cluster.Shared{Revision: doc.Revision, Values: doc.Values, Restored: true}}
-	if doc.Replaces(state.Shared) && c.Known(state) && time.Now().Before(m.main.watchdog.LeaseEnd()) {
+	if doc.Replaces(state.Shared) && time.Now().Before(m.main.watchdog.LeaseEnd()) {
 		_ = m.main.propose(ctx, c) // the next call repeats a failed proposal
 	}
 }

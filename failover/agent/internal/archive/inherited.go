@@ -119,11 +119,8 @@ func (k *Keeper) inherit(v view, known cluster.Archived) (from, to cluster.LSN, 
 	last := v.history[len(v.history)-1]
 	left, earlier := cluster.LeftAt(v.history, known.Timeline)
 	if !earlier {
-		// It is unknown how far the previous primary archived. Report that as a possible hole, unless the
-		// cluster may still run an earlier pgproxy release, whose agents never report that position.
-		if v.state.Format >= cluster.Release101 {
-			err = k.RecordHole("it is unknown how far the previous primary had archived", pgwal.FileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
-		}
+		// It is unknown how far the previous primary archived. Report that as a possible hole.
+		err = k.RecordHole("it is unknown how far the previous primary had archived", pgwal.FileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
 		return v.segmentStart(last.End), v.segmentStart(last.End), err
 	}
 	to = min(known.To, v.segmentStart(left))

@@ -191,8 +191,7 @@ func (k *Keeper) Report(l *cluster.Local) {
 	}
 }
 
-// Note returns the detail of cluster.ProblemUnprepared, which has the defects that are no problem. While a member of an
-// earlier release may be the leader, it has all of them, because that leader would drop cluster.Local.Readiness.
+// Note returns the detail of cluster.ProblemUnprepared, which has the defects that are no problem.
 func (k *Keeper) Note() string {
 	var texts []string
 	if since := k.dueSince.Load(); since != nil && time.Since(*since) >= overdueAfter {
@@ -200,7 +199,7 @@ func (k *Keeper) Note() string {
 	}
 	state := k.deps.State()
 	for _, d := range cmp.Or(k.latest.Load(), new(confirmedDefects)).defects {
-		if state.Endangers(k.deps.Backend, d) == 0 || state.Format < cluster.Release140 {
+		if state.Endangers(k.deps.Backend, d) == 0 {
 			texts = append(texts, k.describeDefect(d))
 		}
 	}
