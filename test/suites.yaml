@@ -329,7 +329,7 @@ suites:
         flags: &clusters -parallel 5 # Each cluster uses about a quarter of a CPU.
 
   - name: upgrades
-    about: members of earlier releases next to new ones
+    about: members of the last release next to new ones, and an older cluster that is stopped and started
     stage: release
     takes: 9m
     needs: build deps-failover
