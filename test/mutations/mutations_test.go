@@ -177,7 +177,12 @@ func TestChangedConditions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	write(t, "failover/rules/renamed.go", "// a new line\n"+strings.Replace(rules, "*n > 0", "*n > 1", 1))
+	kept, moved, _ := strings.Cut(rules, "func Grow")
+	write(t, "failover/rules/renamed.go", "// a new line\n"+strings.Replace(kept, "*n > 0", "*n > 1", 1))
+	write(t, "failover/rules/split.go", "package rules\n\nfunc Grow"+moved)
+	if _, err := git("add", "."); err != nil {
+		t.Fatal(err)
+	}
 	write(t, "failover/rules/untracked.go", "package rules\nfunc (r *T) f() { g(a || b); g(a || b) }")
 	conditions, err := selectConditions(options{base: "HEAD"})
 	var got []string

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -79,13 +78,8 @@ func selectConditions(o options) ([]*condition, error) {
 	if err != nil || o.base == "" {
 		return conditions, err
 	}
-	changed, err := changedLines(o.base)
-	if err != nil {
-		return nil, err
-	}
-	return slices.DeleteFunc(conditions, func(c *condition) bool {
-		return !slices.ContainsFunc(changed[c.file], func(r lineRange) bool { return r.first <= c.lastLine && c.firstLine <= r.last })
-	}), nil
+	ch, err := readChanges(o.base)
+	return slices.DeleteFunc(conditions, func(c *condition) bool { return !ch.affect(c) }), err
 }
 
 func parseFiles(files []string) ([]*condition, error) {
@@ -109,34 +103,56 @@ func draw(conditions []*condition, count int, seed uint64) []*condition {
 	return drawn
 }
 
-type lineRange struct{ first, last int }
+// changes holds the differences between a commit and the working tree.
+type changes struct {
+	added     map[string]map[int]string // the text of the new lines, by file and line number
+	removed   map[string][]string       // the files that have lost a line, by its text
+	untracked []string
+}
 
-// diffHeader matches the new name of a file, or the first new line of a hunk and the number of its new lines.
-var diffHeader = regexp.MustCompile(`(?m)^\+\+\+ b/(.+)$|^@@ \S+ \+(\d+)(?:,(\d+))? @@`)
+// diffLine matches the new name of a file, the first new line of a hunk, or an added or removed line.
+var diffLine = regexp.MustCompile(`(?m)^diff --git \S+ b/(.+)$|^@@ \S+ \+(\d+)|^([-+])(.*)$`)
 
-// changedLines returns the lines of the working tree that differ from the commit base, by file. The lines of a renamed
-// file count only if they have changed, and all lines of an untracked file count.
-func changedLines(base string) (map[string][]lineRange, error) {
-	diff, err := git("diff", "--find-renames=30%", "-l0", "--unified=0", "--ignore-all-space", "--no-color", "--no-ext-diff",
+// readChanges compares the working tree with the commit base. It follows renamed files.
+func readChanges(base string) (changes, error) {
+	diff, err := git("diff", "--find-renames", "-l0", "--unified=0", "--ignore-all-space", "--no-color", "--no-ext-diff",
 		"--dst-prefix=b/", "--end-of-options", base, "--", "*.go", ":!*_test.go")
 	if err != nil {
-		return nil, err
-	}
-	changed := map[string][]lineRange{}
-	var file string
-	for _, m := range diffHeader.FindAllStringSubmatch(diff, -1) {
-		file = cmp.Or(m[1], file)
-		first, _ := strconv.Atoi(m[2])
-		count, _ := strconv.Atoi(cmp.Or(m[3], "1"))
-		if m[1] == "" && count > 0 {
-			changed[file] = append(changed[file], lineRange{first, first + count - 1})
-		}
+		return changes{}, err
 	}
 	untracked, err := git("ls-files", "--others", "--exclude-standard", "--", "*.go")
-	for file := range strings.FieldsSeq(untracked) {
-		changed[file] = []lineRange{{1, 1 << 30}}
+	ch := changes{map[string]map[int]string{}, map[string][]string{}, strings.Fields(untracked)}
+	var file string
+	var line int
+	var inHunk bool
+	for _, m := range diffLine.FindAllStringSubmatch(diff, -1) {
+		switch text := strings.TrimSpace(m[4]); {
+		case m[1] != "":
+			file, inHunk = m[1], false
+			ch.added[file] = map[int]string{}
+		case m[2] != "":
+			line, _ = strconv.Atoi(m[2])
+			inHunk = true
+		case inHunk && m[3] == "+":
+			ch.added[file][line] = text
+			line++
+		case inHunk:
+			ch.removed[text] = append(ch.removed[text], file)
+		}
 	}
-	return changed, err
+	return ch, err
+}
+
+// affect reports whether a line of the whole expression of c is new. A line that has moved from another file is not.
+func (ch changes) affect(c *condition) bool {
+	for line := c.firstLine; line <= c.lastLine; line++ {
+		text, added := ch.added[c.file][line]
+		moved := slices.ContainsFunc(ch.removed[text], func(file string) bool { return file != c.file })
+		if added && !moved {
+			return true
+		}
+	}
+	return slices.Contains(ch.untracked, c.file)
 }
 
 func git(args ...string) (string, error) {

@@ -23,6 +23,10 @@ const (
 	splitConditions = 8
 )
 
+// repeatingTests lists the tests that the survey leaves out. They repeat all scripts of TestDecide to check the wording,
+// take six times as long, and cannot run one script at a time.
+var repeatingTests = []string{"TestRewordingChangesNoDecision", "TestDecisionsArePublic"}
+
 // A verdict says whether the tests notice that a condition is disabled.
 type verdict int
 
@@ -67,7 +71,8 @@ func survey(ctx context.Context, dir string, conditions []*condition, parallel i
 	if !list.passed {
 		return nil, fmt.Errorf("list the tests:\n%s", list.output)
 	}
-	tests, err := mapParallel(ctx, strings.Fields(list.output), parallel, func(ctx context.Context, _ int, name string) (profile, error) {
+	names := slices.DeleteFunc(strings.Fields(list.output), func(name string) bool { return slices.Contains(repeatingTests, name) })
+	tests, err := mapParallel(ctx, names, parallel, func(ctx context.Context, _ int, name string) (profile, error) {
 		return profileTest(ctx, b, name)
 	})
 	if err != nil {
