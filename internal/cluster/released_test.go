@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -18,40 +17,13 @@ import (
 )
 
 // frozenLevels lists the released format levels whose fields and values are in testdata/released/LEVEL.txt. Never edit
-// those files.
-var frozenLevels = []int{Release110, Release120, Release130, Release140}
+// those files. Each has all lines of the levels before it.
+var frozenLevels = []int{Release150}
 
 // unreleased lists the fields and values that no released level has, in the form of those files. Add a line only after
 // you have made sure that no member writes the field or value while State.Format is a released level:
 // Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
-var unreleased = []string{
-	"cause.Code = beyond_max_loss",
-	"cause.Code = beyond_record",
-	"cause.Code = keeps_commits",
-	"cause.Code = no_large_packets",
-	"cause.Code = no_new_connections",
-	"cause.Code = old_data_gone",
-	"cluster.Backend damage,omitzero cluster.Damage",
-	"cluster.Backend diverged,omitempty bool",
-	"cluster.Backend diverged_after,omitempty cluster.LSN",
-	"cluster.Batch end cluster.LSN",
-	"cluster.Batch since time.Duration",
-	"cluster.Command max_loss,omitempty time.Duration",
-	"cluster.Commits batches []cluster.Batch",
-	"cluster.Commits ended uint64",
-	"cluster.Commits seen time.Duration",
-	"cluster.Commits until time.Duration",
-	"cluster.Damage error string",
-	"cluster.Damage since time.Time",
-	"cluster.EventKind = max_loss",
-	"cluster.Kind = damaged",
-	"cluster.Kind = max loss",
-	"cluster.Marks commits,omitempty *cluster.Commits",
-	"cluster.PrimaryTerm loss_accepted,omitempty bool",
-	"cluster.ProblemKind = commits_kept",
-	"cluster.ProblemKind = damaged",
-	"cluster.State max_loss,omitempty time.Duration",
-}
+var unreleased []string
 
 // TestReleasedLevelsAreFrozen compares the fields and values of State and Command with those of the releases. A member
 // with such a release stops at a field or kind that it does not know.
@@ -154,7 +126,7 @@ func enumValues(t *testing.T, typ reflect.Type) (values []string) {
 		}
 	case typ.Kind() == reflect.String && typ.PkgPath() != "":
 		// Reflection cannot list constants, so read them from the source.
-		files, err := filepath.Glob(filepath.Join("..", path.Base(typ.PkgPath()), "*.go"))
+		files, err := filepath.Glob(filepath.Join("../..", strings.TrimPrefix(typ.PkgPath(), "github.com/pgproxy/pgproxy/"), "*.go"))
 		if err != nil || len(files) == 0 {
 			t.Fatalf("the source files of %v are %q, %v; want at least one", typ, files, err)
 		}
