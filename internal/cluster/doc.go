@@ -6,6 +6,12 @@
 // versions run side by side during an upgrade, so Apply must compute the same State as the released versions
 // do, including every text that it stores.
 //
+// Apply also keeps the rules of every old format level, even if no member of that release can run any longer. Every
+// cluster begins at level 2, and a member without a snapshot replays its Raft log from the first entry at each start.
+// A newer rule could refuse an entry that was once accepted, and every later Command.Expect would then fail. For
+// example, a switchover at level 2 has no checkpoint phase. With the current phases, its replay would not end with the
+// new primary. The recordings in package recorded test this for each release.
+//
 // Apply enforces the safety rules, regardless of which member proposed a command. It rejects a new primary
 // that has another system identifier or is on an older timeline. On the recorded timeline it accepts only the
 // last primary or the other host of its DRBD disk. S1 to S9 in the comments refer to the rules in
