@@ -20,3 +20,54 @@ func TestRelaxedStrictSplits(t *testing.T) {
 		}
 	}
 }
+
+// TestMeet checks when an old cluster is discarded in favor of one in which h2 has taken over a minute ago (S11).
+func TestMeet(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	type change = func(old *Identity, fork *cluster.Takeover)
+	var (
+		stopped  = func(old *Identity, _ *cluster.Takeover) { old.Idle = time.Hour }
+		accepted = func(_ *Identity, fork *cluster.Takeover) { fork.LossAccepted = true }
+		lossless = func(_ *Identity, fork *cluster.Takeover) { fork.Strict = true }
+		clockSet = func(_ *Identity, fork *cluster.Takeover) { fork.At = now.Add(2 * time.Hour) }
+		needs    = func(voters ...string) change {
+			return func(old *Identity, _ *cluster.Takeover) { old.Needs = Needed(voters) }
+		}
+		tookOver = func(manual bool) change {
+			return func(old *Identity, _ *cluster.Takeover) {
+				old.Cluster = "d"
+				old.Takeovers = append(old.Takeovers, cluster.Takeover{From: "b", To: "d", Member: "h1", At: now.Add(-2 * time.Hour), Manual: manual})
+			}
+		}
+	)
+	for name, c := range map[string]struct {
+		changes []change
+		want    Relation
+	}{
+		"it has no majority without h2":            {[]change{needs("h1", "h2")}, Superseded},
+		"it has a majority without h2":             {[]change{needs("h1", "h2", "h3")}, Split},
+		"h2 had given up its vote":                 {[]change{needs("h1")}, Split},
+		"it needs h2 only after its own takeover":  {[]change{tookOver(false), needs("h1", "h2")}, Split},
+		"it had stopped, and the loss is accepted": {[]change{stopped, accepted}, Superseded},
+		"it ran on, and the loss is accepted":      {[]change{accepted}, Split},
+		"it had stopped, and may have commits":     {[]change{stopped}, Split},
+		"the age of the takeover is unknown":       {[]change{stopped, accepted, clockSet}, Split},
+		"it had stopped, and was strict":           {[]change{stopped, lossless}, Superseded},
+		"it ran on, and was strict":                {[]change{lossless}, Split},
+		"it stayed strict in its own takeover":     {[]change{stopped, lossless, tookOver(false)}, Superseded},
+		"an operator has suspended strict there":   {[]change{stopped, lossless, tookOver(true)}, Split},
+	} {
+		// Both clusters descend from an earlier takeover.
+		earlier := cluster.Takeover{From: "a", To: "b", Member: "h1", At: now.Add(-24 * time.Hour), Manual: true}
+		old := Identity{Cluster: "b", Now: now, Idle: time.Second, Takeovers: []cluster.Takeover{earlier}}
+		fork := cluster.Takeover{From: "b", To: "c", Member: "h2", At: now.Add(-time.Minute)}
+		for _, change := range c.changes {
+			change(&old, &fork)
+		}
+		taken := Identity{Cluster: "c", Now: now, Needs: []string{"h2"}, Takeovers: []cluster.Takeover{earlier, fork}}
+		want := [2]Relation{c.want, map[Relation]Relation{Superseded: Supersedes, Split: Split}[c.want]}
+		if got := [2]Relation{Meet(old, taken), Meet(taken, old)}; got != want {
+			t.Errorf("%s: the relations are %v, want %v", name, got, want)
+		}
+	}
+}

@@ -19,6 +19,8 @@ func TestCompareServers(t *testing.T) {
 	restarted := standby(2, 200)
 	restarted.EndUnknown = true
 	starting := cluster.Observation{Alive: true, Err: errors.New("starting up")}
+	unready := primary
+	unready.Ready, unready.Err = false, errors.New("too many connections")
 	// h1 is the recorded primary, on timeline 2, which began at position 100.
 	for _, c := range []struct {
 		name, member string
@@ -37,11 +39,23 @@ func TestCompareServers(t *testing.T) {
 		{name: "another cluster", member: "h2", seen: probes{"h2": standby(2, 300), "h3": foreign}, want: "[h3]"},
 		{name: "a standby starts", member: "h2", seen: probes{"h2": standby(2, 300), "h3": starting}, want: "h3 responds, but its WAL position cannot be read (starting up)"},
 		{name: "a standby replays", member: "h2", seen: probes{"h2": standby(2, 300), "h3": restarted}, want: "h3 has not streamed since its start, so it may have WAL beyond 0/C8; wait"},
+		{name: "a replaying standby is already ahead", member: "h2", seen: probes{"h2": standby(2, 150), "h3": restarted}, want: "h3 has more WAL"},
+		{name: "both follow an unknown primary", member: "h2", seen: probes{"h2": standby(3, 300), "h3": standby(3, 400)}, want: "h3 has more WAL"},
+		{name: "a standby's member has no data_dir", member: "h2", seen: probes{"h2": standby(2, 300), "h3": standby(2, 300)}, empty: []string{"h3"}, want: "[]"},
 		{name: "the primary is demoted", member: "h2", seen: probes{"h1": restarted, "h2": standby(2, 200)}, want: "[h1]"},
 		{name: "the own standby is down", member: "h2", seen: probes{"h3": standby(2, 300)}, want: "h2 does not respond, so its WAL cannot be compared with that of h3; start h2 and"},
 		{name: "the primary responds", member: "h2", seen: probes{"h1": primary, "h2": standby(2, 500)}, want: "h1 responds as a primary; start pgproxy on h1"},
 		{name: "a successor responds", member: "h1", seen: probes{"h1": primary, "h2": primary}, empty: []string{"h2"}, want: "h2 responds as a primary"},
 		{name: "the primary's member has no data_dir", member: "h2", seen: probes{"h1": primary, "h3": standby(2, 500)}, empty: []string{"h1"}, want: "[]"},
+		{name: "that primary cannot be queried", member: "h2", seen: probes{"h1": unready}, empty: []string{"h1"}, want: "h1 responds, but its WAL position cannot be read"},
+		{
+			name: "a standby has no agent", member: "h2", seen: probes{"h2": standby(2, 300), "h3": standby(2, 300), "h4": standby(2, 300)}, want: "[h4]",
+			change: func(s *Situation) { s.State.Backends[2].Agent = "" },
+		},
+		{
+			name: "the agent's report precedes the start", member: "h2", seen: probes{"h2": standby(2, 200), "h3": standby(2, 300)}, want: "h3 has more WAL",
+			change: func(s *Situation) { s.Local = &cluster.Local{Server: cluster.ServerStopped, Timeline: 2, End: 300} },
+		},
 		{
 			name: "the primary has no agent", member: "h2", seen: probes{"h1": primary}, want: "[]",
 			change: func(s *Situation) { s.State.Backends[0].Agent = "" },

@@ -34,6 +34,9 @@ func TestStartWithSites(t *testing.T) {
 		"three sites, idle witness":     {three, true, map[string]Answer{"w": idle}, time.Minute},
 		"three sites, own majority":     {lopsided, true, map[string]Answer{"h2": starting, "h3": starting}, SiteWait},
 		"other site has only a witness": {witnessApart, true, nil, time.Minute},
+		"three sites, no response":      {three, true, nil, time.Minute},
+		"response from no site":         {two, true, map[string]Answer{"new": starting}, SiteWait},
+		"own site is not recorded":      {map[string]string{"h3": "west", "h4": "west"}, true, nil, time.Minute},
 	} {
 		s := Start{
 			Member: "h1", Candidates: []string{"h2", "h3", "h4"}, Answers: tt.answers, State: &cluster.State{Sites: tt.sites}, Booted: tt.booted, Wait: time.Minute,
@@ -54,6 +57,29 @@ func TestStartAfterOwnTakeover(t *testing.T) {
 		s := Start{Member: "h3", Candidates: []string{"h1"}, Voters: tt.voters, State: state, Booted: tt.booted, Wait: time.Minute}
 		if got := s.Limit(); got != tt.want {
 			t.Errorf("booted %t, voters %q: Limit() = %v, want %v", tt.booted, tt.voters, got, tt.want)
+		}
+	}
+}
+
+// TestAnswersThatEndTheWait checks which responses let h1 vote at once.
+func TestAnswersThatEndTheWait(t *testing.T) {
+	starting, voting := Answer{Relation: Same}, Answer{Relation: Same, Voting: true}
+	for name, tt := range map[string]struct {
+		answers map[string]Answer
+		want    bool
+	}{
+		"all others are starting": {map[string]Answer{"h2": starting, "h3": starting, "h4": starting}, true},
+		"one is missing":          {map[string]Answer{"h2": starting, "h3": starting}, false},
+		"one of two is voting":    {map[string]Answer{"h2": voting, "h3": starting}, true},
+		"another cluster's voter": {map[string]Answer{"h2": {Relation: Unrelated, Voting: true}}, false},
+		"one knows of a takeover": {map[string]Answer{"h2": voting, "h3": {Relation: Superseded}}, false},
+	} {
+		s := Start{Member: "h1", Candidates: []string{"h2", "h3", "h4"}, Answers: tt.answers, State: &cluster.State{}, Wait: time.Minute}
+		for range 200 { // The order of a map varies.
+			if got := s.MayVote(0); got != tt.want {
+				t.Errorf("%s: MayVote(0) = %t, want %t", name, got, tt.want)
+				break
+			}
 		}
 	}
 }

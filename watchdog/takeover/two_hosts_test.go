@@ -52,6 +52,12 @@ func TestOnlyAMemberThatCouldServeFences(t *testing.T) {
 		"stopped primary":     {"h1", cluster.Local{Server: cluster.ServerStopped, Clean: true}, false},
 		"crashed primary":     {"h1", cluster.Local{Server: cluster.ServerStopped}, true},
 		"primary after S7":    {"h1", cluster.Local{Server: cluster.ServerStandby, Fenced: true}, true},
+		"unfinished rewind":   {"h2", cluster.Local{Server: cluster.ServerStandby, Marker: true}, false},
+		"replaying a backup":  {"h2", cluster.Local{Server: cluster.ServerStandby, Replaying: true}, false},
+		"no hot standby":      {"h2", cluster.Local{Server: cluster.ServerStandby, NoHotStandby: true}, false},
+		"hung primary":        {"h1", cluster.Local{Server: cluster.ServerHung}, false},
+		"failed restart":      {"h1", cluster.Local{Server: cluster.ServerStopped, Trouble: "cannot start"}, false},
+		"stopped for S7":      {"h1", cluster.Local{Server: cluster.ServerStopped, Clean: true, Fenced: true}, true},
 		"blocked DRBD owner":  {"h1", cluster.Local{WriteHangs: time.Minute, Disk: &cluster.LocalDisk{State: "UpToDate"}}, true},
 		"diskless DRBD owner": {"h1", cluster.Local{Disk: &cluster.LocalDisk{State: "Diskless"}}, false},
 	} {
@@ -171,6 +177,83 @@ func TestNoFenceBeyondMaxLoss(t *testing.T) {
 		s.State.Marks.Commits = &cluster.Commits{Batches: []cluster.Batch{{End: 100}, {End: 200, Since: time.Second}}, Seen: time.Hour, Until: time.Hour}
 		if got := fencesAt(s, false) > 0; got != want {
 			t.Errorf("a standby at %d fences = %t, want %t", end, got, want)
+		}
+	}
+}
+
+func TestStandbyFencesOnlyIfPromotable(t *testing.T) {
+	for name, c := range map[string]struct {
+		changes changes
+		want    bool
+	}{
+		"an asynchronous standby":         {nil, true},
+		"a waiting standby":               {changes{func(s *Situation) { s.State.Backends[1].Status = cluster.StatusWaiting }}, true},
+		"a standby that must be rebuilt":  {changes{func(s *Situation) { s.State.Backends[1].Rebuild = true }}, false},
+		"a member without a server":       {changes{asMember("w"), withVoters("h1", "w")}, false},
+		"the synchronous standby":         {changes{synchronous}, true},
+		"the primary has committed alone": {changes{synchronous, committedAlone}, false},
+		"a current DRBD disk":             {changes{onDRBD("h1", "h2")}, true},
+		"an outdated DRBD disk":           {changes{onDRBD("h1")}, false},
+	} {
+		if got := fencesAt(c.changes.of(pairOf("h2", Fence)), false) > 0; got != c.want {
+			t.Errorf("%s: fences = %t, want %t", name, got, c.want)
+		}
+	}
+}
+
+// TestSwitchoverStopsPrimary checks that a primary which the agent has stopped for a switchover could still serve.
+func TestSwitchoverStopsPrimary(t *testing.T) {
+	s := changes{switchingOver, reporting(cluster.Local{Server: cluster.ServerStopped, Clean: true})}.of(pairOf("h1", Fence))
+	if fencesAt(s, false) == 0 {
+		t.Error("the member does not fence, want it to")
+	}
+}
+
+// TestOldMarkDoesNotExceedMaxLoss checks that only an agent's report rules a standby out. The recorded position may be old.
+func TestOldMarkDoesNotExceedMaxLoss(t *testing.T) {
+	s := pairOf("h2", Fence)
+	s.State.MaxLoss, s.State.Marks.Flushed = time.Minute, map[string]cluster.LSN{"h2": 100}
+	s.State.Marks.Commits = &cluster.Commits{Batches: []cluster.Batch{{End: 100}, {End: 200, Since: time.Second}}, Seen: time.Hour, Until: time.Hour}
+	if got := Indispensable(s.State, s.Voters, s.Voters, Fence); got != nil {
+		t.Errorf("Indispensable = %q, want none", got)
+	}
+}
+
+func TestPrimaryWorks(t *testing.T) {
+	for name, c := range map[string]struct {
+		local *cluster.Local
+		want  bool
+	}{
+		"a primary":   {&cluster.Local{Server: cluster.ServerPrimary}, true},
+		"no report":   {nil, false},
+		"a standby":   {&cluster.Local{Server: cluster.ServerStandby}, false},
+		"a full disk": {&cluster.Local{Server: cluster.ServerPrimary, Storage: "full"}, false},
+		"a slow disk": {&cluster.Local{Server: cluster.ServerPrimary, WriteHangs: timing.OutageAfter}, true},
+		"a hung disk": {&cluster.Local{Server: cluster.ServerPrimary, WriteHangs: timing.PartnerPatience}, false},
+	} {
+		if got := PrimaryWorks(c.local); got != c.want {
+			t.Errorf("%s: PrimaryWorks = %t, want %t", name, got, c.want)
+		}
+	}
+}
+
+func TestMayHandBack(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*Situation)
+		want   bool
+	}{
+		"the standby's member":      {asMember("h2"), true},
+		"the primary's member":      {asMember("h1"), false},
+		"the last primary's member": {func(s *Situation) { s.State.Primary, s.State.Former = "", "h2" }, false},
+		"no primary is recorded":    {func(s *Situation) { s.State.Primary = "" }, false},
+		"during a switchover":       {switchingOver, false},
+		"one of three voters":       {withVoters("h1", "h2", "w"), false},
+		"the only voter":            {withVoters("h2"), false},
+		"two others have the votes": {withVoters("h1", "w"), false},
+	} {
+		s := changes{c.change}.of(pairOf("h2", Wait))
+		if got := MayHandBack(s.State, s.Member, s.Voters); got != c.want {
+			t.Errorf("%s: MayHandBack = %t, want %t", name, got, c.want)
 		}
 	}
 }
