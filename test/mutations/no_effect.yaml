@@ -7,3 +7,10 @@
 #   operand: 'b != nil'
 #   condition: 'b != nil && b.Name == s.Primary'
 #   argument: Why no state and no command can make the operand decide.
+- package: internal/joining/founding
+  function: View.found
+  operand: 'own.Founder != v.Own.Address'
+  condition: 'own != (Promise{}) && own.Founder != v.Own.Address'
+  argument: >-
+    A host's own address is always listed, and the host never queries it, so neither step of the block applies to the
+    founder. The operand states that the block is the rule for the other hosts.
