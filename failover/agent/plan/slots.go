@@ -316,7 +316,7 @@ func SlotName(backend string) string {
 	clean := strings.Map(func(r rune) rune {
 		letter := r >= 'a' && r <= 'z'
 		digit := r >= '0' && r <= '9'
-		if letter || digit || r == '_' {
+		if letter || digit {
 			return r
 		}
 		return '_'
