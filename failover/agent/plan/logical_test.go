@@ -49,6 +49,35 @@ func TestLogicalWatch(t *testing.T) {
 	}
 }
 
+// TestLogicalWatchOfIdlePrimary checks the step after a primary has written nothing for longer than consumerWait.
+func TestLogicalWatchOfIdlePrimary(t *testing.T) {
+	const gone = "in force 0, streaming [], gone [h2]"
+	for name, c := range map[string]struct {
+		change func(*LogicalView)
+		want   string
+	}{
+		"the standby has all WAL":        {func(*LogicalView) {}, "in force 9, streaming [h2], gone []"},
+		"no slot is protected":           {func(v *LogicalView) { v.State.Logical.Slots[0].Protected = false }, "in force 0, streaming [h2], gone []"},
+		"its slot is invalidated":        {func(v *LogicalView) { v.Usable = nil }, "in force 0, streaming [h2], gone []"},
+		"it is still catching up":        {func(v *LogicalView) { v.Senders[0].Streams = false }, gone},
+		"only another receiver has come": {func(v *LogicalView) { v.Senders[0].Slot = "archive" }, gone},
+	} {
+		record := &cluster.Logical{ID: 9, Slots: []cluster.LogicalSlot{{Name: "cdc", Protected: true}}, Standbys: []string{"h2"}}
+		v := LogicalView{
+			State:  &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2"}}, Logical: record},
+			Listed: []string{"pgproxy_h2"}, Usable: []string{"pgproxy_h2"}, Flushed: 40, Senders: []Sender{{Slot: "pgproxy_h2", Streams: true, Flush: 40}},
+		}
+		c.change(&v)
+		var w LogicalWatch
+		w.Next(v)
+		v.Now = v.Now.Add(2 * consumerWait)
+		r := w.Next(v).Report
+		if got := fmt.Sprintf("in force %d, streaming %v, gone %v", r.InForce, r.Streaming, r.Gone); got != c.want {
+			t.Errorf("%s: %s, want %s", name, got, c.want)
+		}
+	}
+}
+
 // TestSlotOfAHolderIsKept checks that the primary does not recreate a slot at a later position than its standby has.
 func TestSlotOfAHolderIsKept(t *testing.T) {
 	for _, holders := range [][]string{nil, {"h2"}} {

@@ -16,6 +16,21 @@ func TestSlotsNeverFillTheDisk(t *testing.T) {
 	const givenUp, advanced = "drop pgproxy_h3 for space, create pgproxy_h3", "advance pgproxy_h3 for space"
 	status := func(s cluster.Status) func(*SlotView) { return func(v *SlotView) { v.State.Backends[2].Status = s } }
 	standby := func(v *SlotView) { v.Standby, v.Backend, v.Slots[0].Name = true, "h2", "pgproxy_h1" }
+	holder := func(name string) func(*SlotView) {
+		return func(v *SlotView) { v.State.Logical = &cluster.Logical{Holders: []string{name}} }
+	}
+	// instead moves the retained WAL from the slot of h3 to a new slot.
+	instead := func(v *SlotView, name string) {
+		v.Slots = append(v.Slots, Slot{Name: name, Restart: gb, RetainedBytes: 2 * gb})
+		v.Slots[1].Restart, v.Timeline = v.Redo, 2
+	}
+	mirror := func(seen uint32, onPrimary cluster.LSN) func(*SlotView) {
+		return func(v *SlotView) {
+			standby(v)
+			instead(v, "backup")
+			v.Mirrored, v.PrimarySlots = MirroredSlots{"backup": seen}, map[string]cluster.LSN{"backup": onPrimary}
+		}
+	}
 	for name, tt := range map[string]struct {
 		free   uint64
 		change func(*SlotView)
@@ -29,6 +44,7 @@ func TestSlotsNeverFillTheDisk(t *testing.T) {
 		"little WAL is retained":      {1000 * mb, func(v *SlotView) { v.Slots[1].RetainedBytes = 200 * mb }, ""},
 		"the space is unknown":        {0, func(v *SlotView) { v.Space = Space{} }, ""},
 		"the slot frees nothing":      {mb, func(v *SlotView) { v.Slots[1].Restart = v.Redo - mb }, ""},
+		"the slot retains nothing":    {mb, func(v *SlotView) { v.Slots[1] = Slot{Name: "pgproxy_h3"} }, ""},
 		"the lost host's sender runs": {1000 * mb, func(v *SlotView) { v.Slots[1].Active = true }, givenUp},
 
 		"a rebuild runs":           {40 * mb, status(cluster.StatusRecovering), ""},
@@ -41,19 +57,25 @@ func TestSlotsNeverFillTheDisk(t *testing.T) {
 		"the standby lags": {40 * mb, status(cluster.StatusUp), ""},
 
 		"other files fill the disk": {mb, func(v *SlotView) { status(cluster.StatusUp)(v); v.Slots[1].Restart = v.Redo - 100*mb }, ""},
-		"an unused mirror after a promotion": {mb, func(v *SlotView) {
-			v.Slots = append(v.Slots, Slot{Name: "backup", Restart: gb, RetainedBytes: 2 * gb})
-			v.Slots[1].Restart, v.Timeline, v.Mirrored = v.Redo, 2, MirroredSlots{"backup": 1}
-		}, "drop backup for space, create backup"},
-		"another tool's slot": {mb, func(v *SlotView) {
-			v.Slots = append(v.Slots, Slot{Name: "backup", Restart: gb, RetainedBytes: 2 * gb})
-			v.Slots[1].Restart = v.Redo
-		}, ""},
-		"a holder of logical slots": {mb, func(v *SlotView) { v.State.Logical = &cluster.Logical{Holders: []string{"h3"}} }, "release pgproxy_h3"},
+		"the primary's own slot":    {mb, func(v *SlotView) { instead(v, "pgproxy_h1"); v.MaxSlots, v.Checkpoint = 10, v.Redo }, "advance pgproxy_h1 for space"},
+		"another tool's slot":       {mb, func(v *SlotView) { instead(v, "backup") }, ""},
+
+		"an unused mirror after a promotion": {mb, func(v *SlotView) { instead(v, "backup"); v.Mirrored = MirroredSlots{"backup": 1} }, "drop backup for space, create backup"},
+		"a mirror that was used since":       {mb, func(v *SlotView) { instead(v, "backup"); v.Mirrored = MirroredSlots{"backup": 2} }, ""},
+
+		"a holder of logical slots":     {mb, holder("h3"), "release pgproxy_h3"},
+		"a holder, and there is room":   {1100 * mb, holder("h3"), ""},
+		"another standby is the holder": {mb, holder("h2"), givenUp},
 
 		"on a standby with room":  {1100 * mb, standby, ""},
 		"on a standby":            {1000 * mb, standby, advanced},
 		"the WAL is not archived": {mb, func(v *SlotView) { standby(v); v.Unarchived = gb }, ""},
+		"h3 has replayed the WAL": {mb, func(v *SlotView) { standby(v); v.Replayed = map[string]cluster.LSN{"h3": 3 * gb} }, "advance pgproxy_h3"},
+
+		"a mirror whose receiver lags":           {mb, mirror(2, gb), "advance backup for space"},
+		"a mirror whose receiver has caught up":  {mb, mirror(2, 3*gb), "advance backup"},
+		"a mirror that the new primary lacks":    {mb, func(v *SlotView) { mirror(1, 0)(v); clear(v.PrimarySlots) }, "advance backup for space"},
+		"the receiver streams from this standby": {mb, mirror(0, gb), ""},
 	} {
 		v := SlotView{
 			Backend: "h1", Redo: 3 * gb, KeepFrom: 3 * gb, Space: Space{Free: tt.free, Total: 100 * gb, Segment: 16 * mb, MaxWAL: gb},

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
 )
 
 func TestNextSlots(t *testing.T) {
@@ -43,6 +44,7 @@ func TestNextSlots(t *testing.T) {
 		{"too large, its copy about to start", SlotView{Backend: "h1", State: state("h3"), MaxRetained: 1000, Slots: []Slot{h2, large}}, ""},
 		{"too large, the server up and idle for long", SlotView{Backend: "h1", State: state(""), MaxRetained: 1000, Slots: []Slot{h2, idle}}, "drop h3, create h3"},
 		{"too large, the server down for long", SlotView{Backend: "h1", State: down, MaxRetained: 1000, Slots: []Slot{h2, idle}}, "drop h3, create h3"},
+		{"small, the server down for long", SlotView{Backend: "h1", State: down, MaxRetained: 3000, Slots: []Slot{h2, idle}}, ""},
 		{"too large, and no bound", SlotView{Backend: "h1", State: state("h3"), Slots: []Slot{h2, idle}}, ""},
 		{"too large, a copy is being made", SlotView{Backend: "h1", State: state("h3"), MaxRetained: 1000, Slots: []Slot{h2, largeActive}}, ""},
 		{
@@ -75,10 +77,62 @@ func TestNextSlots(t *testing.T) {
 			SlotView{Backend: "h2", State: down, Standby: true, KeepFrom: 100, MaxRetained: 1000, Slots: []Slot{h1, large}},
 			"advance h1 to 0/64, advance h3 to 0/64",
 		},
+		{
+			"a standby has no grace period after which it recreates a slot",
+			SlotView{Backend: "h2", State: down, Standby: true, KeepFrom: 100, MaxRetained: 1000, Slots: []Slot{h1, idle}},
+			"advance h1 to 0/64, advance h3 to 0/64",
+		},
 	}
 	for _, tt := range tests {
 		if text := describeChanges(NextSlots(tt.view)); text != tt.want {
 			t.Errorf("%s: got %q, want %q", tt.name, text, tt.want)
+		}
+	}
+}
+
+// TestWhichSlotsAreKept checks the slots that h1 creates if it has none.
+func TestWhichSlotsAreKept(t *testing.T) {
+	standby := func(v *SlotView) { v.Standby, v.State.Primary = true, "h2" }
+	for name, c := range map[string]struct {
+		change func(*SlotView)
+		want   string
+	}{
+		"a primary":                  {func(*SlotView) {}, "create h1, create h2, create h3"},
+		"a primary without standbys": {func(v *SlotView) { v.State.Backends = v.State.Backends[:1] }, ""},
+		"a primary with a holder":    {func(v *SlotView) { v.State.Logical.Holders = []string{"h3"} }, "create h1, create h2"},
+		"a standby":                  {standby, "create h2, create h3"},
+		"a standby with a holder":    {func(v *SlotView) { standby(v); v.State.Logical.Holders = []string{"h3"} }, "create h2, create h3"},
+		"a primary on a DRBD disk that has no recorded owner": {func(v *SlotView) {
+			v.State.Disk = &diskowner.Disk{Hosts: []string{"h1", "h2"}}
+		}, "create h3"},
+		"a standby of a DRBD pair": {func(v *SlotView) {
+			standby(v)
+			v.State.Disk = &diskowner.Disk{Hosts: []string{"h2", "h3"}, Holder: "h2", Term: 1}
+		}, "create h2"},
+	} {
+		v := SlotView{Backend: "h1", MaxSlots: 10, State: &cluster.State{
+			Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2"}, {Name: "h3"}}, Logical: &cluster.Logical{},
+		}}
+		c.change(&v)
+		if got := describeChanges(NextSlots(v)); got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+// TestSlotName pins the names, because the slots outlive a release. The suffix is the 32-bit FNV-1a hash of the backend name.
+func TestSlotName(t *testing.T) {
+	longest := strings.Repeat("a", 55)
+	for backend, want := range map[string]string{
+		"db_1":        "pgproxy_db_1",
+		"db-1":        "pgproxy_db_1_4476ec01",
+		"Db1":         "pgproxy__b1_79522f96",
+		"köln":        "pgproxy_k_ln_a45a80cd",
+		longest:       "pgproxy_" + longest,
+		longest + "a": "pgproxy_" + longest[:46] + "_1bddf15d",
+	} {
+		if got := SlotName(backend); got != want {
+			t.Errorf("SlotName(%q) = %q, want %q", backend, got, want)
 		}
 	}
 }
@@ -129,6 +183,7 @@ func TestNextSlotsOfOthers(t *testing.T) {
 		{"and nobody uses the primary's", archive, SlotView{PrimarySlots: slots{"archive": 60}, Mirrored: MirroredSlots{"archive": 0}}, ""},
 		{"the new primary never had it", archive, SlotView{PrimarySlots: slots{}, Mirrored: MirroredSlots{"archive": 2}}, ""},
 		{"its log is gone here", lost, SlotView{PrimarySlots: slots{"archive": 60}, Mirrored: copied}, "drop archive, create archive"},
+		{"and its owner has dropped it", lost, SlotView{PrimarySlots: slots{}, Mirrored: copied}, "drop archive"},
 		{"the primary is not seen", archive, SlotView{Mirrored: copied}, ""},
 		{"nor for long", large, SlotView{Mirrored: copied, MaxRetained: 1000}, "advance archive to 0/64"},
 		{"it is forgotten", large, SlotView{PrimarySlots: slots{"archive": 50}, Mirrored: copied, MaxRetained: 1000}, "advance archive to 0/64"},
@@ -208,11 +263,15 @@ func TestPrimaryKeepsWALForItsRewind(t *testing.T) {
 		keep     uint64
 		want     []SlotChange
 	}{
-		"it is made":             {[]Slot{standby(400)}, 10, 0, []SlotChange{{Create: "pgproxy_h1"}}},
-		"no slot to spare":       {[]Slot{own, standby(400)}, 2, 0, []SlotChange{{Drop: "pgproxy_h1"}}},
-		"checkpoint is received": {[]Slot{own, standby(400)}, 10, 0, []SlotChange{{Advance: "pgproxy_h1", To: 200}}},
-		"checkpoint after a cut": {[]Slot{own, standby(250)}, 10, 0, nil},
-		"beyond slot_keep":       {[]Slot{own, standby(250)}, 10, 400, []SlotChange{{Advance: "pgproxy_h1", To: 200}}},
+		"it is made":                       {[]Slot{standby(400)}, 10, 0, []SlotChange{{Create: "pgproxy_h1"}}},
+		"no slot to spare":                 {[]Slot{own, standby(400)}, 2, 0, []SlotChange{{Drop: "pgproxy_h1"}}},
+		"checkpoint is received":           {[]Slot{own, standby(400)}, 10, 0, []SlotChange{{Advance: "pgproxy_h1", To: 200}}},
+		"checkpoint after a cut":           {[]Slot{own, standby(250)}, 10, 0, nil},
+		"it is at the checkpoint":          {[]Slot{{Name: own.Name, Restart: 200}, standby(400)}, 10, 0, nil},
+		"it is invalidated":                {[]Slot{{Name: own.Name, Lost: true}, standby(400)}, 10, 0, []SlotChange{{Drop: own.Name}, {Create: own.Name}}},
+		"an absent standby has a new slot": {[]Slot{own, {Name: "pgproxy_h2", Restart: 400}}, 10, 0, nil},
+		"only an external receiver has it": {[]Slot{own, standby(250), {Name: "archive", Restart: 400, Active: true}}, 10, 0, nil},
+		"beyond slot_keep":                 {[]Slot{own, standby(250)}, 10, 400, []SlotChange{{Advance: "pgproxy_h1", To: 200}}},
 	} {
 		got := NextSlots(SlotView{Backend: "h1", State: state, Slots: c.slots, Redo: 200, Checkpoint: 300, MaxSlots: c.maxSlots, MaxRetained: c.keep})
 		if !slices.Equal(got, c.want) {
