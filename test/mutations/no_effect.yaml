@@ -14,3 +14,24 @@
   argument: >-
     A host's own address is always listed, and the host never queries it, so neither step of the block applies to the
     founder. The operand states that the block is the rule for the other hosts.
+
+- package: failover/agent/plan
+  function: NextSlots
+  operand: 'v.Standby'
+  condition: 'v.Standby && v.advanceTarget(s, backend) < v.releaseTo() && v.givesUp(s, backend)'
+  argument: On a primary, earlier cases take its own slot, the slot of a holder, and every other slot for which givesUp is true.
+- package: failover/agent/plan
+  function: nextExternalSlots
+  operand: 'v.Standby'
+  condition: 'v.Standby && there && s.Lost'
+  argument: The agent fills PrimarySlots only on a standby. The operand is a second safeguard for the operator's slots on a primary.
+- package: failover/agent/plan
+  function: nextExternalSlots
+  operand: 'v.Standby'
+  condition: 'v.Standby && droppedOnPrimary'
+  argument: The agent fills PrimarySlots only on a standby. The operand is a second safeguard for the operator's slots on a primary.
+- package: failover/agent/plan
+  function: SlotView.NextMirrored
+  operand: 'v.Standby'
+  condition: 'v.Standby && s.Active'
+  argument: On a primary, an earlier case takes every active slot. The operand says that only a standby records the timeline 0.
