@@ -17,11 +17,7 @@ const StreamAfterRewindTimeout = 2 * time.Minute
 // step, Next stops returning that step.
 func Next(v View) Step {
 	s := v.needed()
-	t, ok := v.Tried[s.Action]
-	if s.Action == ActionNone || !ok || t.For != s.For {
-		return s
-	}
-	if t.barsRetry(v.Now) {
+	if t := v.Tried[s.Action]; t.For == s.For && t.barsRetry(v.Now) {
 		return Step{Why: "waiting before the next attempt", Trouble: fmt.Sprintf("%s: %s", s.Action, t.Err)}
 	}
 	return s
@@ -128,7 +124,7 @@ func nextRecovery(v View, b *cluster.Backend) Step {
 		return wait("the rebuild is waiting for a primary")
 	case v.Managed && oldDataUsable && v.Server.Follows != v.State.Primary:
 		follow := Step{Action: ActionFollow, Source: v.State.Primary, Why: "the old data may be needed until the base backup is complete"}
-		if t, tried := v.Tried[ActionFollow]; !tried || t.For != v.purpose(follow) || !t.barsRetry(v.Now) {
+		if t := v.Tried[ActionFollow]; t.For != v.purpose(follow) || !t.barsRetry(v.Now) {
 			return follow
 		}
 	}

@@ -237,7 +237,7 @@ func rewindStep(v View, why string) Step {
 	if !v.Server.Rewindable {
 		return rebuildStep(v, why+"; a rewind needs data checksums or wal_log_hints, and both are off")
 	}
-	if t, ok := v.Tried[ActionRewind]; ok && t.Final && t.For == v.purpose(s) {
+	if t := v.Tried[ActionRewind]; t.Final && t.For == v.purpose(s) {
 		return rebuildStep(v, why+"; the rewind failed: "+t.Err)
 	}
 	return s

@@ -52,8 +52,8 @@ func nextBeforeBarrier(v View, b *cluster.Backend, o *cluster.Operation) Step {
 // as a checkpoint, whose effect cannot be observed on the server. The main loop records their success as a
 // final Attempt without an error.
 func (v View) stepDone(a Action, operation uint64) bool {
-	t, ok := v.Tried[a]
-	return ok && t.Final && t.For == v.purpose(Step{Action: a, Operation: operation})
+	t := v.Tried[a]
+	return t.Final && t.For == v.purpose(Step{Action: a, Operation: operation})
 }
 
 // nextAsCandidate returns the step for the server that is to become the primary.
@@ -297,8 +297,8 @@ const PromoteTries = 3
 // operation, or "".
 func (v View) finalFailure(operation uint64, actions ...Action) string {
 	for _, a := range actions {
-		t, ok := v.Tried[a]
-		failed := ok && t.Err != "" && t.For == v.purpose(Step{Action: a, Operation: operation})
+		t := v.Tried[a]
+		failed := t.Err != "" && t.For == v.purpose(Step{Action: a, Operation: operation})
 		if !failed {
 			continue
 		}
