@@ -51,8 +51,10 @@ func (v View) surplus() (Surplus, bool) {
 		return Surplus{}, false
 	}
 	ordered := b.Recovery != nil || b.Rebuild && !b.Diverged
+	// A second primary of a timeline has written its own WAL, which may well end before the cluster's fork.
+	oldSnapshot := v.endsBeforeFork() && !v.divergedTimeline()
 	// The data is a copy, half rewritten, an old snapshot, or that of another cluster.
-	notOriginal := s.Backup || v.Files.Replay.Pending() || v.Files.Marker || v.endsBeforeFork() || s.SystemID != v.State.SystemID
+	notOriginal := s.Backup || v.Files.Replay.Pending() || v.Files.Marker || oldSnapshot || s.SystemID != v.State.SystemID
 	if ordered || notOriginal || v.leftToOperator(b) {
 		return Surplus{}, false
 	}
