@@ -35,3 +35,38 @@
   operand: 'v.Standby'
   condition: 'v.Standby && s.Active'
   argument: On a primary, an earlier case takes every active slot. The operand says that only a standby records the timeline 0.
+- package: failover/agent/plan
+  function: View.divergedTimeline
+  operand: 's.State == cluster.ServerStopped'
+  condition: 's.State == cluster.ServerStopped && s.WasPrimary'
+  argument: Only the inspection of a stopped server reads the control file and sets WasPrimary. The operand is a second safeguard.
+- package: failover/agent/plan
+  function: View.endsBeforeFork
+  operand: 'ok'
+  condition: 'ok && v.Server.WALLimit > 0 && v.Server.WALLimit < left'
+  argument: Without ok, LeftAt returns the position 0, and no position is lower. The operand spares the reader that argument.
+- package: failover/agent/plan
+  function: Report
+  operand: 's.State == cluster.ServerStopped'
+  condition: 's.State == cluster.ServerStopped && s.WasPrimary && !s.Backup'
+  argument: Only the inspection of a stopped server reads the control file and sets WasPrimary. The operand is a second safeguard.
+- package: failover/agent/plan
+  function: reportOperation
+  operand: 'v.Disk.Shared'
+  condition: 'v.Disk.Shared && v.Disk.Usable'
+  argument: The agent sets Usable only together with Shared. The operand is a second safeguard against reporting a promotion.
+- package: failover/agent/plan
+  function: reportOperation
+  operand: 's.State == cluster.ServerStopped'
+  condition: 's.State == cluster.ServerStopped && s.Clean && s.WasPrimary'
+  argument: Only the inspection of a stopped server reads the control file and sets WasPrimary. The operand is a second safeguard.
+- package: failover/agent/plan
+  function: View.guardSurplus
+  operand: 'v.Server.State == cluster.ServerStopped'
+  condition: 'keeps != "" && v.Server.State == cluster.ServerStopped && v.startsAsPrimary(b)'
+  argument: startsAsPrimary needs WasPrimary, which only the inspection of a stopped server sets. The operand states that function's precondition.
+- package: failover/agent/plan
+  function: Server.ControlUnreadable
+  operand: '!s.Clean'
+  condition: 's.State == cluster.ServerStopped && !s.Clean && s.SystemID == 0'
+  argument: The inspection sets Clean and SystemID together from the control file, and initdb never chooses the identifier 0. The operand is a second safeguard.
