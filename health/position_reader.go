@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -75,7 +76,7 @@ func (a *positionReader) run(ctx context.Context) {
 		if !again {
 			a.waitIdle(ctx)
 		}
-		if !a.pause(ctx, a.s.gap()) {
+		if !sleep.For(ctx, time.Until(a.started.Add(a.s.gap()))) {
 			return
 		}
 		select {
@@ -268,17 +269,5 @@ func (a *positionReader) waitIdle(ctx context.Context) {
 	if ctx.Err() == nil && a.conn.IsClosed() {
 		a.dropConn()
 		a.s.requestProbe(a.name)
-	}
-}
-
-// pause waits until d has passed since the last sample started. It returns false if ctx ends first.
-func (a *positionReader) pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(time.Until(a.started.Add(d)))
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // minProbeGap is the minimum time between two probes of a backend, however many are requested.
@@ -160,11 +161,7 @@ func (p *prober) wait(ctx context.Context, d time.Duration) {
 		return
 	case <-p.requested:
 	}
-	t.Reset(time.Until(p.started.Add(min(d, minProbeGap))))
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
+	sleep.For(ctx, time.Until(p.started.Add(min(d, minProbeGap))))
 }
 
 // check runs one health check: a probe, plus retries if the backend has just stopped responding. Retries are

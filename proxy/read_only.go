@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
@@ -141,9 +142,7 @@ func (s *clientSession) tryReadOnlyServers(ctx context.Context, try func(ctx con
 			s.avoidReadOnlyServer(b.Name)
 		}
 		departure.NoteQueued(ctx)
-		select {
-		case <-time.After(readOnlyServerRetry):
-		case <-ctx.Done():
+		if !sleep.For(ctx, readOnlyServerRetry) {
 			return context.Cause(ctx)
 		}
 	}

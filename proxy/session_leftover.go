@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/pool"
@@ -47,10 +48,8 @@ func (s *clientSession) limitLeftover(sv *attachedConn) func(context.Context) {
 	return func(ctx context.Context) {
 		// The request is repeated, because it can fail, and because a pipeline can have further statements.
 		for wait := time.Duration(due - monotonic.Now()); ; wait = max(v.timeout, cancelGrace) {
-			select {
-			case <-ctx.Done():
+			if !sleep.For(ctx, wait) {
 				return
-			case <-time.After(wait):
 			}
 			u.cluster.Metrics.LimitExceeded(string(v.limit))
 			log.Info("statement of a departed client exceeded a limit")

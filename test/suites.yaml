@@ -51,7 +51,7 @@ names:
     internal/host/secretfile
   basics: >-
     cmd/pgproxy/internal/logqueue cmd/pgproxy/internal/redact internal/text/... internal/host/inputlimit
-    internal/logthrottle internal/notify internal/postgres/sqlquote internal/version
+    internal/logthrottle internal/notify internal/sleep internal/postgres/sqlquote internal/version
 
   # Narrower topics. "x..." includes every path that begins with x.
   packaging: >-

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/host/run"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
@@ -160,10 +161,8 @@ func (w *Watchdog) checkFenceDevice(ctx context.Context) {
 		if ctx.Err() == nil {
 			w.partner.device.Store(&check)
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, wait) {
 			return
-		case <-time.After(wait):
 		}
 	}
 }

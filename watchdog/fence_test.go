@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // fencedPair is a group of two members whose fence devices need one second. h1 has the primary.
@@ -91,7 +92,7 @@ func (p *fencedPair) wantOff(want ...string) {
 func blockWhile(down func(action string) bool) func(context.Context, string) error {
 	return func(ctx context.Context, action string) error {
 		for down(action) && ctx.Err() == nil {
-			sleep(ctx, 100*time.Millisecond)
+			sleep.For(ctx, 100*time.Millisecond)
 		}
 		return ctx.Err()
 	}

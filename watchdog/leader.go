@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
@@ -188,7 +189,7 @@ func (l *leadership) run(ctx context.Context) {
 func (l *leadership) watchDisk(ctx context.Context) {
 	w := l.w
 	// Two checks must agree, because the first may only mean that the process was paused.
-	for overdue := false; ctx.Err() == nil; sleep(ctx, stallCheck) {
+	for overdue := false; ctx.Err() == nil; sleep.For(ctx, stallCheck) {
 		limit := w.tolerant().DiskStall()
 		if w.leader.Load() != l || l.failsOver.Load() || w.State().Operation.BarrierBegun() {
 			limit = w.timers.LeaderWrite()
@@ -220,7 +221,7 @@ func (l *leadership) canWrite(ctx context.Context) bool {
 	case !l.wrote:
 		// This leader has not committed an entry yet, so it must retry. A transfer that blocks the write began in an
 		// earlier term and ends within one heartbeat timeout.
-		sleep(ctx, l.w.timers.Heartbeat())
+		sleep.For(ctx, l.w.timers.Heartbeat())
 		return l.canWrite(ctx)
 	}
 	return l.n.leads(l.term)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // pingRequest is the request that checks a link. net/http responds to it without calling a handler, so it
@@ -41,7 +42,7 @@ func (w *Watchdog) checkLinks(ctx context.Context) {
 			if err := w.pingUntilFailure(ctx, k, epoch); ctx.Err() == nil && w.links.failed(k, err) {
 				w.Nudge()
 			}
-			sleep(ctx, min(w.timers.Heartbeat(), linkTimeout/2))
+			sleep.For(ctx, min(w.timers.Heartbeat(), linkTimeout/2))
 		}
 	})
 }
@@ -84,16 +85,6 @@ func (w *Watchdog) pingUntilFailure(ctx context.Context, k *link, epoch time.Tim
 		}
 	}
 	return ctx.Err()
-}
-
-// sleep waits for the duration d, or until ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
-	}
 }
 
 const faultSilent = "no response"

@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/network/halfopen"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // These are the ALPN names (RFC 7301) of the members' two protocols. The port also serves invite.Protocol.
@@ -95,10 +96,7 @@ func (l *listener) run(ctx context.Context) error {
 		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("accept: %w", err)
 		case err != nil: // a temporary error, such as too many open files
-			select {
-			case <-time.After(50 * time.Millisecond):
-			case <-ctx.Done():
-			}
+			sleep.For(ctx, 50*time.Millisecond)
 			continue
 		}
 		half := conn.(*halfopen.Conn)

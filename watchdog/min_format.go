@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // A cluster serves only at cluster.MinFormat or above. A new leader raises a lower level without waiting for absent
@@ -37,7 +38,7 @@ func (l *leadership) reachMinFormat(ctx context.Context) bool {
 		}
 		if err != nil {
 			w.log.Warn("watchdog: cannot raise the format level; retrying", "err", err)
-			sleep(ctx, w.timers.Heartbeat())
+			sleep.For(ctx, w.timers.Heartbeat())
 		}
 	}
 	return true
@@ -52,7 +53,7 @@ func (w *Watchdog) belowMinFormat() bool {
 // watchReleases stops this member if one of an earlier release appears before the cluster has reached cluster.MinFormat.
 func (w *Watchdog) watchReleases(ctx context.Context) {
 	for ctx.Err() == nil && w.belowMinFormat() && w.mayRunNextToPeers(ctx) {
-		sleep(ctx, identityInterval)
+		sleep.For(ctx, identityInterval)
 	}
 }
 

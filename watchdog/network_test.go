@@ -9,6 +9,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // network is an in-memory network. Real sockets cannot be used, because time does not advance in a
@@ -63,7 +65,7 @@ func (n *network) dialer(host string) func(context.Context, string, string) (net
 			return nil, syscall.EHOSTUNREACH
 		}
 		if n.latency > 0 {
-			if sleep(ctx, 2*n.latency); ctx.Err() != nil { // TCP's handshake
+			if sleep.For(ctx, 2*n.latency); ctx.Err() != nil { // TCP's handshake
 				return nil, ctx.Err()
 			}
 		}

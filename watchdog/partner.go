@@ -12,6 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
@@ -115,7 +116,7 @@ func (w *Watchdog) awaitPartner(ctx context.Context) *Member {
 		w.partner.mode.Store(nil)
 		w.partner.device.Store(nil)
 		w.partner.stopped.Store(nil)
-		sleep(ctx, discoverInterval)
+		sleep.For(ctx, discoverInterval)
 	}
 	return nil
 }
@@ -166,7 +167,7 @@ func (w *Watchdog) watchPartner(ctx context.Context) {
 		if ctx.Err() != nil || p.act(ctx) {
 			return
 		}
-		sleep(ctx, discoverInterval)
+		sleep.For(ctx, discoverInterval)
 		if stopped := w.partner.stopped.Load(); p.last.Responds && stopped != nil && *stopped != p.boot {
 			w.partner.stopped.CompareAndSwap(stopped, nil)
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/network/dialfault"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // A link's pings are small and use an open connection, so they pass a firewall that admits no new connection, and a
@@ -40,9 +41,9 @@ func (w *Watchdog) checkPath(ctx context.Context, k *link) {
 		}
 		if timeout = linkTimeout; w.links.checked(k, blocked, began) {
 			timeout = timing.PathCheckTimeout
-			sleep(ctx, linkTimeout-time.Since(began))
+			sleep.For(ctx, linkTimeout-time.Since(began))
 		} else {
-			sleep(ctx, timing.PathCheckInterval)
+			sleep.For(ctx, timing.PathCheckInterval)
 		}
 	}
 }

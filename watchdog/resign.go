@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // Raft keeps a leader whose small heartbeats pass, even if it can do nothing else. Such a leader resigns: it stops
@@ -33,7 +34,7 @@ func (n *node) checkNotResigned() error {
 // when ctx ends. It counts checks instead of time, so that a pause of this process is no evidence.
 func (l *leadership) resignIfUseless(ctx context.Context) {
 	const interval = time.Second
-	for useless := time.Duration(0); ctx.Err() == nil; sleep(ctx, interval) {
+	for useless := time.Duration(0); ctx.Err() == nil; sleep.For(ctx, interval) {
 		why := l.whyUseless()
 		if why == "" {
 			useless = 0

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
 
@@ -19,12 +20,7 @@ func (w *Watchdog) watchSurvivors(ctx context.Context) {
 	if w.cfg.standalone() {
 		return
 	}
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(discoverInterval):
-		}
+	for sleep.For(ctx, discoverInterval) {
 		var found map[string]takeover.Survivor
 		var empty []string
 		if !time.Now().Before(w.LeaseEnd()) {

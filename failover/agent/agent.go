@@ -30,6 +30,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/host/certfile"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -376,8 +377,8 @@ func (a *Agent) awaitConfirmation(ctx context.Context, t *task) error {
 			return err
 		}
 		t.progress.set(1, err.Error())
-		if err := pause(ctx, inspectInterval); err != nil {
-			return err
+		if !sleep.For(ctx, inspectInterval) {
+			return ctx.Err()
 		}
 	}
 }

@@ -11,10 +11,10 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -99,7 +99,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 			a.background.Go(func() { a.deps.Ended(strings.Join(sessions, ", ")) })
 		}
 	}()
-	err := poll.Until(ctx, func() (bool, error) {
+	err := sleep.Until(ctx, func() (bool, error) {
 		bounded, cancel := context.WithTimeout(ctx, promoteQueryTimeout)
 		defer cancel()
 		row, err := query.Row(bounded, a.server.Conn, "SELECT pg_is_in_recovery()")

@@ -16,12 +16,12 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // backupLabel distinguishes the agent's base backups from other backups.
@@ -235,7 +235,7 @@ func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (stri
 		return "", err
 	}
 	defer query.Close(conn)
-	err = poll.Until(bounded, func() (bool, error) {
+	err = sleep.Until(bounded, func() (bool, error) {
 		rows, err := query.Rows(bounded, conn, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
 			WHERE NOT active AND slot_name = `+sqlquote.Literal(slot))
 		return len(rows) > 0, err

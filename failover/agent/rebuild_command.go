@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/host/run"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -153,7 +154,7 @@ func (r *restorer) start(dir string, recovery uint64, inPlace bool) {
 					return
 				}
 			}
-			if pause(ctx, commandRetryDelay) != nil {
+			if !sleep.For(ctx, commandRetryDelay) {
 				current.err = &unconfirmedError{errStateChanged}
 				return
 			}

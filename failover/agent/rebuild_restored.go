@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // This file checks and prepares the directory that agent.rebuild_command has filled (S9).
@@ -45,8 +46,8 @@ func (a *Agent) awaitPrimary(ctx context.Context, t *task) (*cluster.Backend, pr
 			}
 		}
 		t.progress.set(0, "waiting for the primary: "+err.Error())
-		if err := pause(ctx, inspectInterval); err != nil {
-			return nil, primaryFacts{}, err
+		if !sleep.For(ctx, inspectInterval) {
+			return nil, primaryFacts{}, ctx.Err()
 		}
 	}
 }

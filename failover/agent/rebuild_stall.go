@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -30,7 +31,7 @@ func (r *restorer) watch(ctx context.Context, group int, dir string) {
 	defer r.stalled.Store(false)
 	var transferred uint64
 	var changed time.Time
-	for idle := 0; pause(ctx, r.stallTimeout()/stallSamples) == nil; r.stalled.Store(idle >= stallSamples) {
+	for idle := 0; sleep.For(ctx, r.stallTimeout()/stallSamples); r.stalled.Store(idle >= stallSamples) {
 		before := transferred
 		if transferred = transferredBy(group); transferred >= before+minTransfer {
 			idle = 0

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // walHolder keeps the WAL that a running pg_basebackup has yet to receive.
@@ -39,7 +39,7 @@ func (h *walHolder) hold(ctx context.Context) (release func(), err error) {
 	go func() {
 		defer close(done)
 		defer h.close()
-		for failing := false; pause(ctx, inspectInterval) == nil; {
+		for failing := false; sleep.For(ctx, inspectInterval); {
 			err := h.advance(ctx)
 			if err != nil && !failing && ctx.Err() == nil {
 				h.a.log.Warn("could not advance the replication slot of the base backup; retrying", "err", err)
@@ -102,14 +102,4 @@ func (h *walHolder) newestSegment() cluster.LSN {
 		}
 	}
 	return 0
-}
-
-// pause waits for the duration d. It returns an error if ctx ends first.
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
 }

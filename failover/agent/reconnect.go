@@ -8,10 +8,10 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -82,12 +82,12 @@ func (a *Agent) awaitStreaming(ctx context.Context, sourceConn query.Conn, slot,
 			return err == nil && row[0] == "t", err
 		}
 	}
-	err := poll.Until(ctx, is(a.server.Conn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming' AND pid <> "+before+")"))
+	err := sleep.Until(ctx, is(a.server.Conn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming' AND pid <> "+before+")"))
 	if err != nil || slot == "" {
 		return err
 	}
 	// Call the function directly, because pg_stat_replication would show the sessions as of the start of the
 	// transaction.
-	return poll.Until(ctx, is(sourceConn, `SELECT EXISTS (SELECT FROM pg_stat_get_wal_senders() w JOIN pg_replication_slots s ON s.active_pid = w.pid
+	return sleep.Until(ctx, is(sourceConn, `SELECT EXISTS (SELECT FROM pg_stat_get_wal_senders() w JOIN pg_replication_slots s ON s.active_pid = w.pid
 		WHERE s.slot_name = `+sqlquote.Literal(slot)+` AND coalesce(w.state, 'streaming') = 'streaming')`))
 }

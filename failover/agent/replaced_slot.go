@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // When pgproxy adopts a standby, the standby switches to a replication slot of pgproxy. Its previous slot
@@ -46,7 +46,7 @@ func dropReplacedSlot(ctx context.Context, conn query.Conn, slot string) error {
 		return errNotProven
 	}
 	name := sqlquote.Literal(slot)
-	err := poll.Until(ctx, func() (bool, error) {
+	err := sleep.Until(ctx, func() (bool, error) {
 		row, err := query.Row(ctx, conn, "SELECT NOT EXISTS (SELECT FROM pg_replication_slots WHERE active AND slot_name = "+name+")")
 		return err == nil && row[0] == "t", err
 	})

@@ -15,11 +15,11 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -42,7 +42,7 @@ func (a *Agent) detach(ctx context.Context) error {
 	bounded, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
 	began := time.Now()
-	err := poll.Until(bounded, func() (bool, error) {
+	err := sleep.Until(bounded, func() (bool, error) {
 		// The startup process ends the WAL receiver only when it has replayed all WAL that it has. The receiver flushes
 		// its WAL when it exits. If the signal fails, the wait times out.
 		if time.Since(began) > detachGrace {
@@ -154,7 +154,7 @@ func (a *Agent) checkpointOn(ctx context.Context, source *cluster.Backend, timel
 	if pg, ok := errors.AsType[*pgconn.PgError](denied); denied != nil && (!ok || pg.Code != pgerrcode.InsufficientPrivilege) {
 		return fmt.Errorf("run checkpoint on %s: %w", source.Name, denied)
 	}
-	err = poll.Until(ctx, func() (bool, error) {
+	err = sleep.Until(ctx, func() (bool, error) {
 		row, err := query.Row(ctx, conn, "SELECT timeline_id FROM pg_control_checkpoint()")
 		if err != nil {
 			return false, err

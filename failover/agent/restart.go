@@ -11,6 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -32,10 +33,8 @@ func (a *Agent) drainStandby(ctx context.Context, t *task) error {
 	t.progress.set(0, "waiting for the running transactions")
 	for began := time.Now(); ; {
 		// The first wait gives all members the time to stop sending reads.
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, restartDrainInterval) {
 			return ctx.Err()
-		case <-time.After(restartDrainInterval):
 		}
 		state := a.deps.State()
 		if !state.Restarting(a.deps.Backend) {

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
@@ -17,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // rewind discards the server's changes after the timeline fork and starts it as a standby of source
@@ -191,10 +191,8 @@ func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 			a.log.Warn("could not restore the configuration of the rewound server; retrying", "err", err)
 			t.progress.set(1, text)
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, inspectInterval) {
 			return ctx.Err()
-		case <-time.After(inspectInterval):
 		}
 	}
 }

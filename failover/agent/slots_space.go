@@ -8,12 +8,12 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // evictTimeout limits the wait for a WAL sender to release a slot that is given up.
@@ -45,7 +45,7 @@ func evict(ctx context.Context, conn query.Conn, slot string) error {
 	ctx, cancel := context.WithTimeout(ctx, evictTimeout)
 	defer cancel()
 	named := " FROM pg_replication_slots WHERE slot_name = " + sqlquote.Literal(slot)
-	return poll.Until(ctx, func() (bool, error) {
+	return sleep.Until(ctx, func() (bool, error) {
 		dropped, err := query.Rows(ctx, conn, "SELECT pg_terminate_backend(active_pid)"+named+"; SELECT pg_drop_replication_slot(slot_name)"+named+" AND NOT active")
 		return len(dropped) > 0, err
 	})

@@ -10,11 +10,11 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // xminWait is how long the slot of a standby that does not stream keeps its xmin. Queries on that standby are safe
@@ -90,7 +90,7 @@ func (k *slotKeeper) releaseXmin(ctx context.Context, slot string) error {
 	if err := conn.Frontend().Flush(); err != nil {
 		return err
 	}
-	return poll.Until(ctx, func() (bool, error) {
+	return sleep.Until(ctx, func() (bool, error) {
 		row, err := query.Row(ctx, k.a.server.Conn, "SELECT xmin IS NULL"+ofSlot)
 		return err == nil && row[0] == "t", err
 	})

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/archive"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
@@ -16,6 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // upgradeKeeper carries out this host's part of a major upgrade. plan.Next chooses the steps, and package pgupgrade
@@ -264,10 +264,8 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 		k.busy.Unlock()
 	}
 	for wait := inspectInterval; ; {
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, wait) {
 			return
-		case <-time.After(wait):
 		}
 		wait = inspectInterval
 		if k.noteArchiveWork(); !k.held.Load() && !k.oldWAL.Load() {

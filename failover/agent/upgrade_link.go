@@ -12,12 +12,12 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgupgrade"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // This file lets a standby keep its table files in a major upgrade. It is one more way to fill the new directories of a
@@ -38,7 +38,7 @@ const (
 // Unpack decides by the control file.
 func (k *upgradeKeeper) stopInOrder(ctx context.Context) {
 	server, replayed, since := k.a.server, "", time.Now()
-	err := poll.Until(ctx, func() (bool, error) {
+	err := sleep.Until(ctx, func() (bool, error) {
 		if pid, err := datadir.Postmaster(server.DataDir()); pid == 0 {
 			return true, err
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // workWatch follows the server's long work for cluster.Local.Work. The main loop says what the work is, and run measures
@@ -64,7 +65,7 @@ func (w *workWatch) run(ctx context.Context) {
 		detail string
 		start  startingServer
 	)
-	for pause(ctx, pgproc.MeterInterval) == nil {
+	for sleep.For(ctx, pgproc.MeterInterval) {
 		m, e := *w.measured.Load(), w.expected.Load()
 		if e.kind == "" {
 			w.measured.Store(&measuredWork{advanced: m.advanced})

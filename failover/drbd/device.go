@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // Config is the `agent.storage` section of the configuration. It describes the DRBD disk that holds the
@@ -146,6 +148,9 @@ func unescape(name string) string {
 // file before its processes exit, and a detach completes only after pending I/O has ended.
 const busyTimeout = 5 * time.Second
 
+// busyRetry is the delay between two tries within busyTimeout.
+const busyRetry = 250 * time.Millisecond
+
 // Do executes one step. It is safe to repeat a step that has already taken effect.
 func (d *Device) Do(ctx context.Context, action Action) error {
 	switch action {
@@ -223,19 +228,9 @@ func (d *Device) abandon(ctx context.Context) error {
 		case time.Since(began) >= busyTimeout:
 			return fmt.Errorf("the DRBD disk is still in state %s after it was detached, so writes remain suspended", now.Disk)
 		}
-		if err := pause(ctx); err != nil {
-			return err
+		if !sleep.For(ctx, busyRetry) {
+			return ctx.Err()
 		}
-	}
-}
-
-// pause waits briefly before a retry. It returns an error if ctx ends first.
-func pause(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(250 * time.Millisecond):
-		return nil
 	}
 }
 
@@ -268,8 +263,8 @@ func (d *Device) unmount(ctx context.Context) error {
 			}
 			return err
 		}
-		if err := pause(ctx); err != nil {
-			return err
+		if !sleep.For(ctx, busyRetry) {
+			return ctx.Err()
 		}
 	}
 }

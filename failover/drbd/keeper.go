@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -188,10 +189,7 @@ func (k *Keeper) listen(ctx context.Context, unfenced chan<- struct{}) {
 	for ctx.Err() == nil {
 		// Ignore the error, because the next inspection reports a failure of the Service.
 		if k.deps.AwaitUnfence(ctx) != nil {
-			select {
-			case <-ctx.Done():
-			case <-time.After(inspectInterval):
-			}
+			sleep.For(ctx, inspectInterval)
 			continue
 		}
 		select {

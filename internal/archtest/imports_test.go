@@ -45,6 +45,8 @@ var imports = map[string]struct {
 	"internal/postgres/pgprobe":    {[]string{"internal/text/cleantext", "internal/postgres/pgwire"}, "it only needs to sanitize and recognize the error messages of servers"},
 	"internal/cluster/readiness":   {[]string{"internal/cluster"}, "it only lists what a server needs, for the agent and the commands that set up a host"},
 	"internal/postgres/signalsql":  {[]string{"internal/postgres/pgwire"}, "it only rewrites a statement and its errors"},
+	"internal/network/halfopen":    {[]string{"internal/sleep"}, "it only counts and delays connections"},
+	"internal/postgres/claim":      {[]string{"internal/sleep"}, "it only needs to wait between two tries"},
 	"internal/archtest":            {nil, "it parses the other packages instead of importing them"},
 	"lb":                           {[]string{"internal/cluster"}, "a verdict depends only on the query string and on snapshots"},
 	"lb/lbtest":                    {[]string{"lb"}, "it only builds test input for lb"},
@@ -95,9 +97,9 @@ var imports = map[string]struct {
 
 	// The packages below the agent. No rule admits failover/agent, so none of them can name Agent.
 	"failover/agent/internal":             {nil, "a package below the agent needs a rule that gives its layer"},
-	"failover/agent/internal/datadir":     {[]string{"internal/cluster", agent + "disk", agent + "poll"}, "it only needs the files and processes of a data directory"},
-	"failover/agent/internal/autoconf":    {[]string{agent + "datadir", agent + "disk", agent + "poll", agent + "query"}, "the writer of postgresql.auto.conf must not depend on its users"},
-	"failover/agent/internal/local":       {[]string{"internal/cluster", "internal/postgres/pgupgrade", agent + "autoconf", agent + "datadir", agent + "disk", agent + "poll", agent + "query"}, "the local server must not depend on the loop or the keepers that use it"},
+	"failover/agent/internal/datadir":     {[]string{"internal/cluster", agent + "disk"}, "it only needs the files and processes of a data directory"},
+	"failover/agent/internal/autoconf":    {[]string{agent + "datadir", agent + "disk", agent + "query"}, "the writer of postgresql.auto.conf must not depend on its users"},
+	"failover/agent/internal/local":       {[]string{"internal/cluster", "internal/postgres/pgupgrade", agent + "autoconf", agent + "datadir", agent + "disk", agent + "query"}, "the local server must not depend on the loop or the keepers that use it"},
 	"failover/agent/internal/archive":     {belowKeepers, keepersApart},
 	"failover/agent/internal/check":       {append([]string{"internal/postgres/pgwire", "internal/cluster/readiness"}, belowKeepers...), keepersApart},
 	"failover/agent/internal/logical":     {belowKeepers, keepersApart},
@@ -143,7 +145,7 @@ const agent = "failover/agent/internal/"
 // belowKeepers lists what the agent's keepers may import.
 var belowKeepers = []string{
 	"internal/cluster", "failover/agent/plan",
-	agent + "local", agent + "autoconf", agent + "datadir", agent + "disk", agent + "poll", agent + "query",
+	agent + "local", agent + "autoconf", agent + "datadir", agent + "disk", agent + "query",
 }
 
 const keepersApart = "a keeper gets what it needs from the agent or from another keeper through its Deps"
@@ -160,7 +162,7 @@ const commandsApart = "the commands that change a host share code only through t
 // module unless the imports table allows it.
 var shared = []string{
 	"internal/host/atomicfile", "internal/cluster/cause", "internal/host/certfile", "internal/text/cleantext", "internal/host/exhaustion", "internal/network/halfopen", "internal/cluster/diskowner", "internal/postgres/libpq", "internal/logthrottle", "internal/text/manpage", "internal/notify", "internal/host/osuser", "internal/postgres/pgaddr", "internal/postgres/pgconf", "internal/postgres/pgdata", "internal/postgres/pgprobe", "internal/postgres/pgproc", "internal/postgres/pgwal", "internal/host/secretfile", "internal/text/shellquote", "internal/postgres/signalsql", "internal/postgres/sqlquote", "internal/text/textfile", "internal/network/unixsocket", "internal/host/volumes",
-	"internal/postgres/claim", "internal/host/cpulimit", "internal/postgres/hbablock", "internal/network/hostnames", "internal/host/inputlimit", "internal/joining/invite", "internal/postgres/keepalive", "internal/postgres/loginlog", "internal/routing", "internal/host/run", "internal/host/suspend", "internal/cluster/timing", "internal/version",
+	"internal/postgres/claim", "internal/host/cpulimit", "internal/postgres/hbablock", "internal/network/hostnames", "internal/host/inputlimit", "internal/joining/invite", "internal/postgres/keepalive", "internal/postgres/loginlog", "internal/routing", "internal/sleep", "internal/host/run", "internal/host/suspend", "internal/cluster/timing", "internal/version",
 }
 
 // testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link

@@ -10,6 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -48,12 +49,10 @@ func (c *Cut) Report(r *cluster.Report) { r.TurnsAway, r.TurnedAway = c.active.L
 // Run checks for a cut periodically until ctx is done.
 func (c *Cut) Run(ctx context.Context) error {
 	for {
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, tick) {
 			return nil
-		case <-time.After(tick):
-			c.check(ctx)
 		}
+		c.check(ctx)
 	}
 }
 

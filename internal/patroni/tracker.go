@@ -21,6 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/host/suspend"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -295,10 +296,8 @@ func (t *Tracker) poll(ctx context.Context, s *server) {
 		for !next.After(sent.Time) {
 			next = next.Add(interval)
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, time.Until(next)) {
 			return
-		case <-time.After(time.Until(next)):
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/loginlog"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -97,9 +98,7 @@ func (m *monitor) retryForLogin(ctx context.Context, lookUp func() error) error 
 		if !awaitsLease(err) && (!temporary || time.Since(began) >= fullServerWait) {
 			return err
 		}
-		select {
-		case <-time.After(fullServerPause):
-		case <-ctx.Done():
+		if !sleep.For(ctx, fullServerPause) {
 			return err
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 )
@@ -28,9 +29,7 @@ func (c *Connector) HoldLogin(ctx context.Context, user string, limit, cache tim
 			return access
 		}
 		departure.NoteQueued(ctx)
-		select {
-		case <-time.After(fullServerPause):
-		case <-ctx.Done():
+		if !sleep.For(ctx, fullServerPause) {
 			return access
 		}
 	}

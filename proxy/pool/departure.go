@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/proxy/internal/departure"
 )
 
@@ -72,10 +73,7 @@ func outlastClient(ctx context.Context) (context.Context, context.CancelFunc) {
 	login, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
 		if left() {
-			select {
-			case <-time.After(orphanLoginTime):
-			case <-login.Done():
-			}
+			sleep.For(login, orphanLoginTime)
 		}
 		cancel(context.Cause(ctx))
 	})

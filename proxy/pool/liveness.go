@@ -3,6 +3,8 @@ package pool
 import (
 	"context"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // When a server is killed, crashes or stops, its processes exit one after another, within milliseconds on an
@@ -65,10 +67,7 @@ func (bp *backendPool) suspectIdle(c *BackendConn, delay time.Duration) {
 	bp.suspectSince, bp.check = now, check
 	// Start the goroutine while holding the lock, so that shutdown is sure to wait for it.
 	bp.parent.background.Go(func() {
-		select {
-		case <-time.After(delay):
-		case <-genCtx.Done():
-		}
+		sleep.For(genCtx, delay)
 		check.alive = bp.parent.deps.GoesOn(genCtx, c.Backend, c.Started)
 		close(check.done)
 		bp.parent.locked(func() []*BackendConn { return bp.finishCheck(check) })

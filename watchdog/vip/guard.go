@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -67,7 +69,7 @@ func (g *guard) run(ctx context.Context) {
 			if !errors.Is(err, errPrivileges) { // Run has already logged missing capabilities
 				g.failures.failed("listen for address conflicts", err)
 			}
-			sleep(ctx, retryEvery)
+			sleep.For(ctx, retryEvery)
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // iface is the state of one network interface. The zero value means that the interface does not exist.
@@ -104,7 +105,7 @@ func (h *Holder) watchInterfaces(ctx context.Context, k kernel) {
 	for ctx.Err() == nil {
 		if err := h.followLinkUpdates(ctx, k); err != nil && ctx.Err() == nil {
 			t.failed("watch the interfaces", err)
-			sleep(ctx, time.Second)
+			sleep.For(ctx, time.Second)
 		}
 	}
 }
@@ -162,16 +163,6 @@ func (h *Holder) readIfaces(k kernel, missing map[string]*failureLog) error {
 		h.recordInterface(name, seen)
 	}
 	return nil
-}
-
-// sleep waits for d or until ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-	case <-timer.C:
-	}
 }
 
 // hardwareAddr parses a MAC address. It returns nil if text is empty or invalid.

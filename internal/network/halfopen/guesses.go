@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // These limits on wrong passwords apply to each client address, as grouped by Network.
@@ -39,9 +41,7 @@ func (g *Guesses) Try(ctx context.Context, from netip.Addr, check func() bool) (
 		return false, ErrTooManyGuesses
 	}
 	if wait > 0 {
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
+		if !sleep.For(ctx, wait) {
 			return false, ctx.Err()
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -115,10 +117,7 @@ func (s *Sender) serve(ctx context.Context, address string, to *server) {
 				s.log.Info("cannot tell a server's agent about this member's sessions", "address", address, "err", err)
 			}
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		}
+		sleep.For(ctx, pause)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
@@ -212,10 +213,7 @@ func (w *Watch) listen(ctx context.Context, d *Entry) (listened bool, err error)
 		return false, errNoRoom
 	}
 	if listened, err = w.receive(ctx, d); errors.Is(err, errNoTrigger) {
-		select {
-		case <-time.After(watchCheckInterval):
-		case <-ctx.Done():
-		}
+		sleep.For(ctx, watchCheckInterval)
 	}
 	return listened, err
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // A firewall that has lost its state drops the packets of the open connections, and admits new ones. The pools would be
@@ -63,10 +65,8 @@ func (w *Watch) EndForgotten(ctx context.Context, peer netip.AddrPort, others it
 	})
 	// A socket that one inspection has missed may have been between two loops. After two, it has been closed.
 	for misses := 0; len(pending) > 0 && misses < 2; {
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, testInterval) {
 			return
-		case <-time.After(testInterval):
 		}
 		misses++
 		each(func(fd int, local string, info *unix.TCPInfo) {

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // The sockets are inspected sweepsPerLimit times per keepalive time, within these limits for the interval.
@@ -60,12 +62,7 @@ func (w *Watch) Add(conn net.Conn) {
 // connections, which sets the pace. Each socket is judged by its own keepalive options.
 func (w *Watch) Run(ctx context.Context, others iter.Seq[Socket], keepalive func() time.Duration, log *slog.Logger) {
 	var suspects map[Socket]bool
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(min(max(keepalive()/sweepsPerLimit, minInterval), maxInterval)):
-		}
+	for sleep.For(ctx, min(max(keepalive()/sweepsPerLimit, minInterval), maxInterval)) {
 		suspects = sweep(w.sockets(others), suspects, log)
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -86,9 +87,7 @@ func WatchLogin(ctx context.Context, client Socket, wait func(context.Context) e
 	left := func() bool { return (queued.Load() || time.Since(began) >= StepLimit) && HungUp(client) }
 	watcher := time.AfterFunc(Grace, func() {
 		for !left() {
-			select {
-			case <-time.After(Grace):
-			case <-ctx.Done():
+			if !sleep.For(ctx, Grace) {
 				return
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
@@ -88,7 +89,7 @@ func (k *Keeper) awaitExit(ctx context.Context, databases []backend.Vacancy) {
 			return
 		}
 		// Pause after the last look too, because a process leaves pg_stat_activity just before FORCE stops seeing it.
-		pause(within)
+		sleep.For(within, pollInterval)
 	}
 }
 
@@ -142,7 +143,7 @@ func (k *Keeper) stayOut(ctx context.Context, databases []backend.Vacancy, left 
 		a, _ := account.(auth.Account) // a pool keeps its name if its database is renamed
 		return slices.ContainsFunc(databases, func(d backend.Vacancy) bool { return d.Privileged && (d.Name == name || d.OID == a.Database) })
 	}
-	for ; ctx.Err() == nil; pause(ctx) {
+	for ; ctx.Err() == nil; sleep.For(ctx, pollInterval) {
 		gone := k.deps.Pools.CloseUnassigned(pooled)
 		for _, d := range databases {
 			// Let a login finish, because the process of an aborted one could enter the database later.
@@ -155,12 +156,5 @@ func (k *Keeper) stayOut(ctx context.Context, databases []backend.Vacancy, left 
 		if gone {
 			left()
 		}
-	}
-}
-
-func pause(ctx context.Context) {
-	select {
-	case <-time.After(pollInterval):
-	case <-ctx.Done():
 	}
 }

@@ -3,6 +3,8 @@ package upstream
 import (
 	"context"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // crashWindow is how long before the loss of a connection a warning may have arrived, and still concern the same crash.
@@ -30,10 +32,7 @@ func (c *Cluster) ExamineLoss(ctx context.Context, backend string, started uint6
 		since = opened
 	}
 	for range 2 { // On an overloaded host, even the first probe may be too early.
-		select {
-		case <-time.After(ListenTime):
-		case <-ctx.Done():
-		}
+		sleep.For(ctx, ListenTime)
 		running = !c.warnedSince(backend, since) && c.StillRunning(ctx, backend, started)
 		if !running {
 			return c.warnedSince(backend, since), false

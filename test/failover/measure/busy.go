@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -92,7 +93,7 @@ func (b *busyBench) prepare(ctx context.Context, c *rig.Cluster) error {
 	}
 	l := startLoad(ctx, c, b.scale, 0)
 	defer l.stop()
-	pause(ctx, loadRamp+2*b.warmUp)
+	sleep.For(ctx, loadRamp+2*b.warmUp)
 	b.sustained = int(float64(l.commits().count(time.Now().Add(-b.warmUp), b.warmUp)) / b.warmUp.Seconds())
 	if b.rate = b.sustained / 2; b.rate == 0 {
 		return fmt.Errorf("the cluster sustains no load; errors: %v", l.takeErrors())
@@ -125,7 +126,7 @@ func (b *busyBench) breakUnderLoad(ctx context.Context, r *scenario.Run, row *bu
 			return nil
 		}, await.Every(time.Second))
 	}
-	pause(ctx, b.warmUp)
+	sleep.For(ctx, b.warmUp)
 	err := awaitRate("the rate is steady", func(c commits) bool { return c.steady(time.Now().Add(-steadySeconds*time.Second), b.rate) })
 	if early := l.takeErrors(); len(early) > 0 {
 		fmt.Printf("errors during the warm-up: %s\n", formatErrors(early))

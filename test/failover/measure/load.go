@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -58,8 +59,8 @@ func startLoad(ctx context.Context, c *rig.Cluster, scale, rate int) *load {
 	}
 	for i := range time.Duration(loadClients) {
 		clients.Go(func() {
-			pause(ctx, loadRamp*i/loadClients)
-			for ; ctx.Err() == nil; pause(ctx, loginRetry) {
+			sleep.For(ctx, loadRamp*i/loadClients)
+			for ; ctx.Err() == nil; sleep.For(ctx, loginRetry) {
 				l.session(ctx, began.Add(-every*i/loadClients), every)
 			}
 		})
@@ -84,7 +85,7 @@ func (l *load) session(ctx context.Context, origin time.Time, every time.Duratio
 				return
 			}
 		}
-		pause(ctx, time.Until(next))
+		sleep.For(ctx, time.Until(next))
 	}
 }
 
@@ -135,11 +136,4 @@ func (l *load) commits() commits {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.mu.commits
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }

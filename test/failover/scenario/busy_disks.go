@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/internal/testing/slowdisk"
 )
@@ -21,7 +22,7 @@ func (r *Run) slowCheckpoints(takes time.Duration) busyCondition {
 		}
 		ctx, stop := context.WithCancel(ctx)
 		r.wait.Go(func() {
-			for ; ctx.Err() == nil; sleep(ctx, time.Second) {
+			for ; ctx.Err() == nil; sleep.For(ctx, time.Second) {
 				attempt, cancel := context.WithTimeout(ctx, lookTimeout)
 				_ = client.Exec(attempt, slowdisk.DirtyPages) // fails while there is no primary
 				cancel()

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 )
 
@@ -32,7 +33,7 @@ func (r *Run) openSessions(change injection) busyCondition {
 			w.SetTimeout(settleTime)
 			writers = append(writers, w)
 			running.Go(func() { w.Run(writing) })
-			sleep(ctx, sessionsRamp)
+			sleep.For(ctx, sessionsRamp)
 		}
 		allWrite := func() error {
 			if err := awaitEach(ctx, writers); err != nil {

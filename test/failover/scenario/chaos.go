@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
@@ -312,7 +313,7 @@ func (c *Chaos) settle(ctx context.Context, r *Run) error {
 			return err
 		}
 		if r.operator != nil {
-			sleep(ctx, lookEvery)
+			sleep.For(ctx, lookEvery)
 			if err := r.operator.tend(ctx); err != nil {
 				return err
 			}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
@@ -133,7 +134,7 @@ func (c *Consumers) startStream(ctx context.Context) {
 	c.stopStream = func() { cancel(); <-ended }
 	go func() {
 		defer close(ended)
-		for ; ctx.Err() == nil; sleep(ctx, restartAfter) {
+		for ; ctx.Err() == nil; sleep.For(ctx, restartAfter) {
 			err := c.host.Run(ctx, "pg_recvlogical", "-d", c.conninfo, "--slot", StreamSlot, "--start", "--no-loop",
 				"--status-interval=1", "--fsync-interval=1", "--file", c.streamFile())
 			if ctx.Err() == nil {

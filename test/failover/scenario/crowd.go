@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -52,7 +53,7 @@ func (c *crowd) run(ctx context.Context) {
 	var clients sync.WaitGroup
 	for i := range c.size() {
 		clients.Go(func() {
-			sleep(ctx, c.timeout*time.Duration(i)/time.Duration(c.size()))
+			sleep.For(ctx, c.timeout*time.Duration(i)/time.Duration(c.size()))
 			tick := time.NewTicker(c.timeout)
 			defer tick.Stop()
 			for ctx.Err() == nil {
@@ -80,7 +81,7 @@ func (c *crowd) storm(ctx context.Context, size int) {
 	for range size {
 		clients.Go(func() {
 			for ctx.Err() == nil {
-				c.session(ctx, func(*pgconn.PgConn, *net.TCPConn) { sleep(ctx, loginTimeout) })
+				c.session(ctx, func(*pgconn.PgConn, *net.TCPConn) { sleep.For(ctx, loginTimeout) })
 			}
 		})
 	}
@@ -100,7 +101,7 @@ func (c *crowd) session(ctx context.Context, use func(*pgconn.PgConn, *net.TCPCo
 	}
 	conn, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
-		sleep(ctx, c.timeout/10)
+		sleep.For(ctx, c.timeout/10)
 		return
 	}
 	defer socket.Close()
@@ -130,7 +131,7 @@ func (c *crowd) locked(f func()) {
 // throughput waits for two timeouts, and returns the number of inserts that were acknowledged in that time.
 func (c *crowd) throughput(ctx context.Context) int {
 	from := time.Now()
-	sleep(ctx, 2*c.timeout)
+	sleep.For(ctx, 2*c.timeout)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	first, _ := slices.BinarySearchFunc(c.mu.served, from, time.Time.Compare)

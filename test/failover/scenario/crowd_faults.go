@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
@@ -32,7 +33,7 @@ var crowdFaults = []fault{
 	{site.CrowdPaused, func(t target) injection {
 		return t.withCrowd("an operator pauses the cluster", true, func(ctx context.Context, _ *crowd, lasts time.Duration) error {
 			err := t.operator.run(ctx, t.host, "pause")
-			sleep(ctx, lasts)
+			sleep.For(ctx, lasts)
 			return errors.Join(err, t.operator.run(ctx, t.host, "resume"))
 		})
 	}},
@@ -65,7 +66,7 @@ func (t target) withCrowd(what string, queues bool, overload func(context.Contex
 			ctx, stop := context.WithCancel(ctx)
 			defer stop()
 			t.wait.Go(func() { c.run(ctx) })
-			sleep(ctx, c.timeout+crowdStatement)
+			sleep.For(ctx, c.timeout+crowdStatement)
 			var before int
 			if err := await.Poll(ctx, "the crowd is served", func(ctx context.Context) error {
 				// A count above the crowd's demand includes a backlog.
@@ -77,7 +78,7 @@ func (t target) withCrowd(what string, queues bool, overload func(context.Contex
 			if err := overload(ctx, c, lasts); err != nil {
 				return err
 			}
-			sleep(ctx, throughputReturns)
+			sleep.For(ctx, throughputReturns)
 			after := c.throughput(ctx)
 			t.Log("  in %v, %d inserts were served before and %d afterwards", 2*c.timeout, before, after)
 			if queues {

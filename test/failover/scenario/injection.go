@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -141,7 +142,7 @@ const restartAfter = 500 * time.Millisecond
 // that cannot write to its disk. It skips members that one of the injections affects.
 func (r *Run) superviseUntil(ctx context.Context, until time.Time, injections []injection) error {
 	for time.Now().Before(until) {
-		sleep(ctx, min(restartAfter, time.Until(until)))
+		sleep.For(ctx, min(restartAfter, time.Until(until)))
 		if err := ctx.Err(); err != nil {
 			return err
 		}

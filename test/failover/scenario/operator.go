@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -66,7 +67,7 @@ func (o *operator) attend(ctx context.Context, all []injection) error {
 	}
 	// A lost data_dir outlasts its fault, so the writes that the last lease still allows prove nothing.
 	if o.waits != "" && slices.ContainsFunc(all, func(s injection) bool { return s.wipesDataDir }) {
-		sleep(ctx, longestLease)
+		sleep.For(ctx, longestLease)
 	}
 	return o.awaitWrites(ctx, nil)
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -197,7 +198,7 @@ func (r *partialRound) hold(ctx, writing context.Context) (time.Duration, error)
 	demand, began := r.c.Demand(), time.Now()
 	longest := max(demand.Within, unboundedHold)
 	for {
-		if sleep(ctx, restartAfter); ctx.Err() != nil {
+		if sleep.For(ctx, restartAfter); ctx.Err() != nil {
 			return 0, ctx.Err()
 		}
 		if err := restartMembers(ctx, r.Run); err != nil {
@@ -249,7 +250,7 @@ func (r *partialRound) watchStatus(ctx context.Context, h *rig.Host) {
 	for ctx.Err() == nil {
 		commits := r.commits()
 		if wait := partial.ReportAfter - time.Since(commits[len(commits)-1]); wait > 0 {
-			sleep(ctx, wait)
+			sleep.For(ctx, wait)
 			continue
 		}
 		s := runStatus(ctx, h)
@@ -260,7 +261,7 @@ func (r *partialRound) watchStatus(ctx context.Context, h *rig.Host) {
 		r.mu.Lock()
 		r.mu.statuses = append(r.mu.statuses, s)
 		r.mu.Unlock()
-		sleep(ctx, time.Second)
+		sleep.For(ctx, time.Second)
 	}
 }
 

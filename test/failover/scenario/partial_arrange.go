@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/partial"
@@ -19,14 +20,6 @@ const (
 	attemptTimeout = 10 * time.Second
 	attemptPause   = 500 * time.Millisecond
 )
-
-// sleep waits for d, or until ctx is canceled.
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-}
 
 // awaitHealthy waits until all standbys are streaming, the synchronous standby is in effect, and all members
 // see a healthy cluster. Without the last condition, a status command that always fails would pass the check
@@ -153,7 +146,7 @@ func (r *partialRound) elect(ctx context.Context, want *rig.Host) error {
 		if err := errors.Join(err, leader.ThawMember()); err != nil {
 			return err
 		}
-		sleep(ctx, restartAfter) // let the old leader step down and catch up
+		sleep.For(ctx, restartAfter) // let the old leader step down and catch up
 	}
 }
 

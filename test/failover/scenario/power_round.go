@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
@@ -75,7 +76,7 @@ func (c *Chaos) drawPowerCut(t target, p site.PowerCut) injection {
 		if command.begin != nil {
 			t.Log("    %s after %v", command.what, commandAfter.Round(time.Millisecond))
 			t.wait.Go(func() {
-				sleep(ctx, time.Until(began.Add(commandAfter)))
+				sleep.For(ctx, time.Until(began.Add(commandAfter)))
 				_ = command.begin(ctx) // it only starts the command
 			})
 		}

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
@@ -43,14 +44,14 @@ func (s silence) run(ctx context.Context, r *Run) error {
 		}
 	}
 	if s.crash != nil {
-		sleep(ctx, s.crashAfter)
+		sleep.For(ctx, s.crashAfter)
 		hosts.Go(s.crash)
 	}
 	return unlessOff(hosts.Wait()) // a fence device may have acted
 }
 
 func (s silence) silenceHost(ctx context.Context, h *rig.Host, until time.Time) (err error) {
-	wait := func() error { sleep(ctx, time.Until(until)); return nil }
+	wait := func() error { sleep.For(ctx, time.Until(until)); return nil }
 	eachCable := func(do func(netlab.Cable) error) (err error) {
 		for _, cable := range h.Cables {
 			err = errors.Join(err, do(cable))
@@ -79,7 +80,7 @@ func (s silence) loseOneWay(ctx context.Context, others []*rig.Host, until time.
 		others = except(others, h)
 		return each(others, func(other *rig.Host) error { return h.Net.CutFrom(other.Net, s.way) })
 	})
-	sleep(ctx, time.Until(until))
+	sleep.For(ctx, time.Until(until))
 	return errors.Join(err, each(s.hosts, func(h *rig.Host) error { return h.Net.Heal() }))
 }
 
@@ -110,7 +111,7 @@ func briefSilence(event, what string, hosts func(*Run) []*rig.Host) Scenario {
 			}
 			r.Broken()
 			err = silence{event: event, hosts: hosts(r), lasts: 2 * time.Second}.run(ctx, r)
-			sleep(ctx, site.DefaultTolerance+giveUpMargin)
+			sleep.For(ctx, site.DefaultTolerance+giveUpMargin)
 			for _, failed := range sessions.finish() {
 				r.Log("%v", failed)
 				r.lostSessions++

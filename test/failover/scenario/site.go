@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
@@ -148,7 +149,7 @@ func addMember(ctx context.Context, all []*rig.Host, via, h *rig.Host) error {
 			return err
 		}
 		_, err := via.PCP(ctx, args...)
-		sleep(ctx, lookEvery)
+		sleep.For(ctx, lookEvery)
 		return errors.Join(errors.New("it has no vote"), err)
 	}, await.Limit(waitTimeout))
 }

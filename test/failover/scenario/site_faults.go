@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
@@ -57,7 +58,7 @@ var siteFaults = []fault{
 			mayReplace: t.Primary.Name, persists: true, lasts: 2 * persistsAtLeast,
 			begin: func(ctx context.Context) error {
 				err := standby.StopMember(ctx)
-				sleep(ctx, persistsAtLeast)
+				sleep.For(ctx, persistsAtLeast)
 				return errors.Join(err, t.Primary.SwitchOff())
 			},
 		}
@@ -145,7 +146,7 @@ func rebootSwitch(t target) injection {
 			err := each(t.Hosts, func(h *rig.Host) error { return h.Net.Heal() })
 			if t.Fence != nil {
 				err = errors.Join(err, t.Fence.Connect())
-				sleep(ctx, 3*rig.FenceTime) // lets a waiting fence agent act within this round
+				sleep.For(ctx, 3*rig.FenceTime) // lets a waiting fence agent act within this round
 			}
 			return err
 		},

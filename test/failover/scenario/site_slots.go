@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -74,7 +75,7 @@ func (c *Chaos) Close() {
 
 func (w *slotWatch) watch(ctx context.Context, client *pcp.Client) {
 	defer client.Close()
-	for ; ctx.Err() == nil; sleep(ctx, lookEvery) {
+	for ; ctx.Err() == nil; sleep.For(ctx, lookEvery) {
 		asking, cancel := context.WithTimeout(ctx, lookTimeout)
 		status, _ := client.Status(asking) // the member may be down
 		cancel()
@@ -129,7 +130,7 @@ func (c *Chaos) awaitReadySlots(ctx context.Context, r *Run) error {
 	err := await.Poll(ctx, "both slots are ready", func(ctx context.Context) error {
 		slots, err := slotsOf(ctx, r.Primary)
 		if err == nil && (len(slots) != 2 || slots[0].State != "ready" || slots[1].State != "ready") {
-			sleep(ctx, lookEvery)
+			sleep.For(ctx, lookEvery)
 			err = fmt.Errorf("pgproxy slots shows %+v", slots)
 		}
 		return err
@@ -175,7 +176,7 @@ func (o *operator) checkConsumers(ctx context.Context, injections []injection) e
 			}
 		}
 		if err = w.Compare(ctx, primary); err != nil {
-			sleep(ctx, lookEvery)
+			sleep.For(ctx, lookEvery)
 		}
 		return err
 	}, await.Limit(waitTimeout))

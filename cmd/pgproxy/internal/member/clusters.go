@@ -13,6 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
@@ -223,10 +224,8 @@ func (c *clusterSet) runUntilReplaced(ctx context.Context, e *clusterEntry) {
 		if n := e.failures.Count(err.Error()); n > 0 {
 			s.log.Error("the cluster has stopped because of an error, retrying", "error", err, "times", n)
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, restartDelay) {
 			return
-		case <-time.After(restartDelay):
 		}
 	}
 }

@@ -11,10 +11,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // plainName matches the name of a setting that ALTER SYSTEM takes without quotes.
@@ -52,7 +52,7 @@ func (f *File) alterSystem(ctx context.Context, conn query.Conn, name string, en
 // discard an operator's concurrent change (PostgreSQL manual, "Parameter Interaction via the Configuration File").
 // That change can discard the line, which is then appended again.
 func (f *File) appendEntry(ctx context.Context, conn query.Conn, name string, entry Entry) error {
-	return poll.Until(ctx, func() (bool, error) {
+	return sleep.Until(ctx, func() (bool, error) {
 		if err := f.alterSystem(ctx, conn, name, Entry{}); err != nil {
 			return false, err
 		}

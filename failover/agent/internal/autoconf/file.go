@@ -23,10 +23,10 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // ReloadTimeout limits the wait for a configuration reload to take effect.
@@ -158,7 +158,7 @@ func (f *File) Await(ctx context.Context, want ...Entries) error {
 	defer cancel()
 	for _, group := range want {
 		for name, entry := range group {
-			err := poll.Until(ctx, func() (bool, error) {
+			err := sleep.Until(ctx, func() (bool, error) {
 				row, err := query.Row(ctx, f.conn, "SELECT current_setting("+sqlquote.Literal(name)+")")
 				return err == nil && row[0] == entry.Value, err
 			})

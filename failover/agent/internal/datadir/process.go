@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // Postmaster returns the process ID of the postmaster that runs in the data directory dir, or 0 if there is
@@ -59,7 +59,7 @@ const postmasterStartTime = time.Second
 func FindServer(ctx context.Context, dir string) (pid int, orphans bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, postmasterStartTime)
 	defer cancel()
-	err = poll.Until(ctx, func() (bool, error) {
+	err = sleep.Until(ctx, func() (bool, error) {
 		if pid, err = Postmaster(dir); pid != 0 || err != nil {
 			orphans = false
 			return true, err
@@ -89,7 +89,7 @@ func KillAll(ctx context.Context, dir string) error {
 			return err
 		}
 	}
-	return poll.Until(ctx, func() (bool, error) {
+	return sleep.Until(ctx, func() (bool, error) {
 		pids, err := pgproc.In(dir)
 		if err != nil {
 			return false, err
@@ -122,7 +122,7 @@ func Signal(pid int, sig syscall.Signal) error {
 
 // AwaitGone waits until all processes of the server in dir have exited.
 func AwaitGone(ctx context.Context, dir string) error {
-	return poll.Until(ctx, func() (bool, error) {
+	return sleep.Until(ctx, func() (bool, error) {
 		left, err := pgproc.In(dir)
 		return len(left) == 0, err
 	})

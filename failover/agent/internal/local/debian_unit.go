@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // unitStopTimeout limits the wait for Debian's unit to finish stopping.
@@ -24,7 +24,7 @@ func (s *Server) AwaitUnitStopped(ctx context.Context) {
 	unit := "postgresql@" + filepath.Base(filepath.Dir(dir)) + "-" + filepath.Base(dir) + ".service"
 	bounded, cancel := context.WithTimeout(ctx, unitStopTimeout)
 	defer cancel()
-	err := poll.Until(bounded, func() (bool, error) {
+	err := sleep.Until(bounded, func() (bool, error) {
 		// systemd keeps this link until the unit is inactive. systemctl would need D-Bus, which a host may lack.
 		_, err := os.Lstat("/run/systemd/units/invocation:" + unit)
 		return err != nil, nil

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // Progress observes the work of the server's checkpointer and startup process.
@@ -18,12 +19,7 @@ func (s *Server) WhileAdvancing(ctx context.Context, limit time.Duration) (conte
 	began, dir, done := time.Now(), s.DataDir(), make(chan struct{})
 	go func() {
 		defer close(done)
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(pgproc.MeterInterval):
-			}
+		for sleep.For(ctx, pgproc.MeterInterval) {
 			if min(time.Since(began), s.meter.Read(dir).Idle()) >= limit {
 				cancel(fmt.Errorf("the server has made no progress for %v", limit))
 			}

@@ -14,10 +14,10 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/host/run"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/text/shellquote"
 )
 
@@ -102,7 +102,7 @@ func (s *Server) Start(ctx context.Context) error {
 	}
 	// A canceled start returns only when the postmaster can be found or will not appear. Otherwise the next step
 	// would take the server for stopped while pg_ctl starts it.
-	return poll.Until(context.WithoutCancel(ctx), func() (bool, error) {
+	return sleep.Until(context.WithoutCancel(ctx), func() (bool, error) {
 		select {
 		case <-ended:
 			seen = true

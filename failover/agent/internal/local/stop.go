@@ -10,10 +10,10 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -52,7 +52,7 @@ func (s *Server) shutDown(ctx context.Context, within time.Duration, done func()
 	requestDone := make(chan error, 1)
 	go func() { requestDone <- s.requestStop(ctx, pid) }()
 	requestReturned := false
-	err = poll.Until(ctx, func() (bool, error) {
+	err = sleep.Until(ctx, func() (bool, error) {
 		select {
 		case err := <-requestDone:
 			if requestReturned = true; err != nil {
@@ -125,7 +125,7 @@ func (s *Server) StopClean(ctx context.Context, slot string) error {
 	spared, _ := strconv.Atoi(row[0]) // 0 if the target has no WAL sender
 	dir, began, checkedAt := s.DataDir(), time.Now(), time.Time{}
 	return s.shutDown(ctx, s.cfg.StopTimeout, func() (bool, error) {
-		if time.Since(checkedAt) < 20*poll.Interval {
+		if time.Since(checkedAt) < 20*sleep.PollInterval {
 			return false, nil
 		}
 		checkedAt = time.Now()

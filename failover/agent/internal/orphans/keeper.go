@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/postgres/claim"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const sweepInterval = 2 * time.Second
@@ -69,12 +70,7 @@ func exited(pid uint32) bool { return errors.Is(syscall.Kill(int(pid), 0), sysca
 // Run ends orphaned sessions through conn until ctx ends.
 func (k *Keeper) Run(ctx context.Context, conn query.Conn, log *slog.Logger) {
 	var failures logthrottle.Throttle
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(sweepInterval):
-		}
+	for sleep.For(ctx, sweepInterval) {
 		for _, o := range k.silent(time.Now()) {
 			if n, err := o.endDead(ctx, conn); n > 0 {
 				log.Warn("ended the sessions of a member that no longer responds", "of", o.member, "sessions", n)

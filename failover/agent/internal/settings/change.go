@@ -13,10 +13,10 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // This file changes shared settings on the running server. ALTER SYSTEM accepts values with which no session can
@@ -162,7 +162,7 @@ func (k *Keeper) write(ctx context.Context, conn query.Conn, changes autoconf.En
 	// The postmaster reloads before it signals the sessions.
 	ctx, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout)
 	defer cancel()
-	err = poll.Until(ctx, func() (bool, error) {
+	err = sleep.Until(ctx, func() (bool, error) {
 		now, err := query.Row(ctx, conn, "SELECT extract(epoch FROM pg_conf_load_time())")
 		return err == nil && now[0] != before[0], err
 	})
@@ -195,7 +195,7 @@ func (k *Keeper) blame(ctx context.Context, conn query.Conn, asMonitor bool, fai
 	}
 	ctx, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout)
 	defer cancel()
-	err := poll.Until(ctx, func() (bool, error) {
+	err := sleep.Until(ctx, func() (bool, error) {
 		works := k.tryLogins(ctx, asMonitor) == nil
 		_, err := conn.Run(ctx, "SELECT")
 		return works && err == nil, err

@@ -19,12 +19,12 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -66,13 +66,8 @@ func New(deps Deps) *Keeper { return &Keeper{deps: deps} }
 
 // Run checks the link periodically until ctx ends. It sends no query while the link works.
 func (k *Keeper) Run(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(checkInterval):
-			k.check(ctx)
-		}
+	for sleep.For(ctx, checkInterval) {
+		k.check(ctx)
 	}
 }
 
@@ -140,7 +135,7 @@ func (k *Keeper) endSender(ctx context.Context, primary *cluster.Backend) error 
 	conn, err := k.deps.ConnectTo(ctx, primary)
 	if err == nil {
 		defer query.Close(conn)
-		err = poll.Until(ctx, func() (bool, error) {
+		err = sleep.Until(ctx, func() (bool, error) {
 			rows, err := query.Rows(ctx, conn, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity JOIN pg_replication_slots ON active_pid = pid
 				WHERE slot_name = `+sqlquote.Literal(slot[0])+` AND client_addr = inet_client_addr() AND backend_start < `+ago(time.Since(k.broken)))
 			return len(rows) == 0, err

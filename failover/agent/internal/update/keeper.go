@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -56,10 +57,8 @@ func New(deps Deps) *Keeper { return &Keeper{deps: deps} }
 // Run watches the server until ctx ends.
 func (k *Keeper) Run(ctx context.Context) {
 	for f := (findings{}); ; {
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, watchInterval) {
 			return
-		case <-time.After(watchInterval):
 		}
 		if pid := k.deps.Postmaster(); pid != f.pid {
 			f = findings{pid: pid}
