@@ -4,6 +4,8 @@ import (
 	"regexp"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // duration returns a rule.convert function that stores the setting as a duration under the given key.
@@ -14,7 +16,7 @@ func duration(path string) func(*translation, setting) {
 // boolean is like duration, for a Boolean value.
 func boolean(path string) func(*translation, setting) {
 	return func(t *translation, s setting) {
-		on, ok := parseBool(s.value)
+		on, ok := pgconf.ParseBool(s.value)
 		t.doc.set(path, on || !ok && t.intValue(s) != 0, s, "") // PgBouncer's switches are integers
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 )
 
 // document is a pgproxy.yaml under construction. The zero value is an empty document.
@@ -158,7 +159,7 @@ func writeValue(b *strings.Builder, indent, key string, e entry) {
 	case text == "":
 		fmt.Fprintln(b, line)
 	case len(line)+len(text)+4 <= maxLineWidth:
-		fmt.Fprintf(b, "%s  # %s\n", line, printable(text))
+		fmt.Fprintf(b, "%s  # %s\n", line, cleantext.Message(text))
 	default:
 		writeComment(b, indent, text)
 		fmt.Fprintln(b, line)
@@ -182,7 +183,7 @@ func writeComment(b *strings.Builder, indent, text string) {
 		return
 	}
 	line := indent + "#"
-	for _, word := range strings.Fields(printable(text)) {
+	for _, word := range strings.Fields(cleantext.Message(text)) {
 		if len(line)+1+len(word) > maxLineWidth && line != indent+"#" {
 			fmt.Fprintln(b, line)
 			line = indent + "#"

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
@@ -211,7 +212,7 @@ func (b *bouncer) convertLookup(c *cluster) {
 	query, database := "", ""
 	if chosen.query != "" {
 		query, database = "SELECT *, true, NULL::timestamptz FROM pgproxy_import.auth_query($1)", cmp.Or(chosen.database, first.target, "postgres")
-		connection := "dbname='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(database) + "'"
+		connection := "dbname=" + libpq.Quote(database)
 		body := "SELECT name::text, password::text FROM (" + chosen.query + "\n) AS found(name, password)"
 		b.lookupSQL[c.name] = fmt.Sprintf(lookupFunction, doubleQuote(connection), sqlquote.Literal(body), doubleQuote(chosen.user), monitorRole)
 		b.addNote(Unsupported, from, "the roles script of the cluster "+c.name+" puts this query into a function in the database "+database+

@@ -3,6 +3,8 @@ package importer
 import (
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // pgpoolChoices lists the values of each parameter of pgpool-II that takes a keyword, including those of older releases.
@@ -50,7 +52,7 @@ func (t *translation) noteUnknownValues() {
 		known := !slices.ContainsFunc(words, func(word string) bool { return !slices.Contains(choices, word) })
 		if initial := t.defaults[name]; initial == "on" || initial == "off" {
 			choices = []string{"on", "off"}
-			_, known = parseBool(s.value)
+			_, known = pgconf.ParseBool(s.value)
 		}
 		if len(choices) > 0 && !known {
 			t.addNote(Unsupported, s, "the import does not know this value; it knows "+strings.Join(choices, ", "))

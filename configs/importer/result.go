@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 )
 
 // These are the names of the generated files. They all go into one directory, so pgproxy.yaml refers to the
@@ -216,7 +217,7 @@ func nameOf(setting string) string {
 // Short formats the note as one line, without its file position.
 func (n Note) Short() string {
 	if n.Setting == "" {
-		return printable(n.Text)
+		return cleantext.Message(n.Text)
 	}
-	return printable(n.Setting + ": " + n.Text)
+	return cleantext.Message(n.Setting + ": " + n.Text)
 }

@@ -8,9 +8,10 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 )
 
 // setting is a parameter from an input file, with its value and position.
@@ -43,7 +44,7 @@ const maxShownValue = 60
 
 // String formats the setting as "name = value". It omits secret values and truncates long ones.
 func (s setting) String() string {
-	value := printable(strings.Join(strings.Fields(s.value), " "))
+	value := cleantext.Message(strings.Join(strings.Fields(s.value), " "))
 	switch {
 	case s.name == "": // not a parameter, but for example an HBA rule
 		return value
@@ -55,16 +56,6 @@ func (s setting) String() string {
 		value = strings.ToValidUTF8(value[:maxShownValue], "") + "..."
 	}
 	return s.name + " = " + value
-}
-
-// printable replaces the control characters in text with spaces, and invalid UTF-8 with U+FFFD.
-func printable(text string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
-			return ' '
-		}
-		return r
-	}, text)
 }
 
 // rule describes how to convert a group of parameters.
@@ -188,20 +179,6 @@ func parseQuantity(value, initial string) (n float64, ok bool) {
 	return n * factor, ok
 }
 
-// parseBool parses a Boolean value. Like both products, it accepts prefixes of true, false, yes and no.
-func parseBool(value string) (on, ok bool) {
-	value = strings.ToLower(value)
-	switch {
-	case value == "":
-		return false, false
-	case value == "1" || value == "on" || strings.HasPrefix("true", value) || strings.HasPrefix("yes", value):
-		return true, true
-	case value == "0" || value == "of" || value == "off" || strings.HasPrefix("false", value) || strings.HasPrefix("no", value):
-		return false, true
-	}
-	return false, false
-}
-
 // equalsDefault reports whether value means the same as the default value initial, even if it has another
 // spelling or unit.
 func equalsDefault(value, initial string) bool {
@@ -209,7 +186,7 @@ func equalsDefault(value, initial string) bool {
 		return true
 	}
 	if initial == "on" || initial == "off" {
-		on, ok := parseBool(value)
+		on, ok := pgconf.ParseBool(value)
 		return ok && on == (initial == "on")
 	}
 	a, okA := parseQuantity(value, initial)
@@ -220,7 +197,7 @@ func equalsDefault(value, initial string) bool {
 // boolValue returns the value of a Boolean parameter. It records an error if the value is invalid.
 func (t *translation) boolValue(name string) bool {
 	s := t.get(name)
-	on, ok := parseBool(s.value)
+	on, ok := pgconf.ParseBool(s.value)
 	if !ok {
 		t.addError(s, "want on or off, got %q", s.value)
 	}

@@ -88,24 +88,15 @@ func (a *Agent) conninfo(b *cluster.Backend) string {
 		address.Host, address.Port = a.addressOf(b), "5432"
 	}
 	words := []string{
-		"host=" + quoteConninfo(address.Host), "port=" + quoteConninfo(address.Port), "user=" + quoteConninfo(a.cfg.Replication.User),
-		"dbname=postgres", "application_name=" + quoteConninfo(a.standbyName()),
+		"host=" + libpq.Quote(address.Host), "port=" + libpq.Quote(address.Port), "user=" + libpq.Quote(a.cfg.Replication.User),
+		"dbname=postgres", "application_name=" + libpq.Quote(a.standbyName()),
 		fmt.Sprintf("connect_timeout=%d", int(connectTimeout.Seconds())), keepalives,
 	}
 	if *a.password.Load() != "" {
-		words = append(words, "passfile="+quoteConninfo(a.files.passfile()))
+		words = append(words, "passfile="+libpq.Quote(a.files.passfile()))
 	}
 	if a.cfg.Replication.Options != "" {
 		words = append(words, a.cfg.Replication.Options)
 	}
 	return strings.Join(words, " ")
-}
-
-// quoteConninfo quotes a value of a connection string (PostgreSQL manual, "Connection
-// Strings").
-func quoteConninfo(value string) string {
-	if value != "" && !strings.ContainsAny(value, ` '\`) {
-		return value
-	}
-	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value) + "'"
 }

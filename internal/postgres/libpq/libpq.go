@@ -129,6 +129,15 @@ func ReceiverName(conninfo string) string {
 	}
 }
 
+// Quote returns value as it must be written in a keyword/value connection string. It adds quotes only where they are
+// needed.
+func Quote(value string) string {
+	if value != "" && !strings.ContainsAny(value, " \t\n\v\f\r'\\") {
+		return value
+	}
+	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value) + "'"
+}
+
 // unquote removes the quotes and escapes from a value in a connection string (PostgreSQL manual,
 // "Keyword/Value Connection Strings").
 func unquote(s string) string {

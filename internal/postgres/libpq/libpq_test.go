@@ -88,3 +88,12 @@ func TestClientCertificate(t *testing.T) {
 		}
 	}
 }
+
+func TestQuote(t *testing.T) {
+	for _, value := range []string{"", "app", "a b", "a\tb", "a\nb", `it's`, `a\b`, "port=1"} {
+		conninfo := "host=h dbname=" + Quote(value) + " user=u"
+		if cfg, err := ParseConfig(conninfo); err != nil || cfg.Database != value || cfg.User != "u" {
+			t.Errorf("ParseConfig(%q) = %+v, %v; want the database %q", conninfo, cfg, err, value)
+		}
+	}
+}

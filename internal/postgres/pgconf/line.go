@@ -50,18 +50,26 @@ func FormatLine(name, value string) string {
 	return name + " = '" + strings.NewReplacer(`\`, `\\`, `'`, `''`, "\n", `\n`).Replace(value) + "'\n"
 }
 
-// IsOn reports whether the server reads value as true. It accepts unambiguous prefixes (parse_bool in bool.c).
-func IsOn(value string) bool { return spells(value, "true", "yes", "on", "1") }
+// ParseBool parses a Boolean as the server does (parse_bool in bool.c). It accepts 0, 1 and any unique prefix of true,
+// false, yes, no, on and off, ignoring case.
+func ParseBool(value string) (on, ok bool) {
+	switch strings.ToLower(value) {
+	case "1", "on", "t", "tr", "tru", "true", "y", "ye", "yes":
+		return true, true
+	case "0", "of", "off", "f", "fa", "fal", "fals", "false", "n", "no":
+		return false, true
+	}
+	return false, false
+}
+
+// IsOn reports whether the server reads value as true.
+func IsOn(value string) bool {
+	on, _ := ParseBool(value)
+	return on
+}
 
 // IsOff reports whether the server reads value as false.
-func IsOff(value string) bool { return spells(value, "false", "no", "off", "0") }
-
-func spells(value string, words ...string) bool {
-	value = strings.ToLower(value)
-	for _, word := range words {
-		if value != "" && value != "o" && strings.HasPrefix(word, value) {
-			return true
-		}
-	}
-	return false
+func IsOff(value string) bool {
+	on, ok := ParseBool(value)
+	return ok && !on
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgerrcode"
+
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // Protocol versions. The upper 16 bits are the major version, and the lower 16 bits are the minor version.
@@ -117,7 +119,7 @@ func (s *Startup) set(name, value string) error {
 			s.Replication = ReplicationDatabase
 			break
 		}
-		on, ok := parseBool(value)
+		on, ok := pgconf.ParseBool(value)
 		if !ok {
 			return &Error{
 				Code:    pgerrcode.InvalidParameterValue,
@@ -136,21 +138,6 @@ func (s *Startup) set(name, value string) error {
 		s.Params = append(s.Params, Parameter{name, value})
 	}
 	return nil
-}
-
-// parseBool parses a Boolean as PostgreSQL's parse_bool does. It accepts 0, 1 and any unique prefix of true,
-// false, yes, no, on and off, ignoring case.
-func parseBool(s string) (value, ok bool) {
-	s = strings.ToLower(s)
-	switch {
-	case s == "":
-		return false, false
-	case s == "1", s == "on", strings.HasPrefix("true", s), strings.HasPrefix("yes", s):
-		return true, true
-	case s == "0", s == "of", s == "off", strings.HasPrefix("false", s), strings.HasPrefix("no", s):
-		return false, true
-	}
-	return false, false
 }
 
 // Negotiated returns the protocol version of a session whose client requested version v, as PostgreSQL 18
