@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/plan"
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
@@ -279,7 +280,7 @@ func emptyDir(dir string) error {
 // checkRefillable returns an error if dir cannot be emptied, or cannot be created, for an in-place rebuild.
 // As a side effect, it removes empty subdirectories that this user cannot access.
 func checkRefillable(dir string) error {
-	if _, err := disk.IsMountPoint(disk.MountTable, dir); err != nil {
+	if _, err := disk.IsMountPoint(volumes.MountInfo, dir); err != nil {
 		return err
 	}
 	there := dir

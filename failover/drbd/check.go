@@ -10,6 +10,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 )
 
 // xmlConfig is the output of `drbdadm dump-xml all`. The dump of a single resource is not used, because it
@@ -202,13 +204,10 @@ func (d xmlResource) configErrors(isV9 bool) (all []string) {
 func (c Config) autostartConflicts(root string) (all []string) {
 	// A missing fstab mounts nothing, so the error can be ignored.
 	table, _ := os.ReadFile(filepath.Join(root, "etc/fstab"))
-	for line := range strings.Lines(string(table)) {
-		fields := strings.Fields(line)
-		if len(fields) < 2 || strings.HasPrefix(fields[0], "#") || filepath.Clean(unescape(fields[1])) != filepath.Clean(c.Mount) {
-			continue
-		}
-		options := strings.Split(append(fields, "", "")[3], ",")
-		if !slices.Contains(options, "noauto") || slices.Contains(options, "x-systemd.automount") {
+	for _, m := range volumes.ParseMounts(string(table)) {
+		options := strings.Split(m.Options, ",")
+		automatic := !slices.Contains(options, "noauto") || slices.Contains(options, "x-systemd.automount")
+		if automatic && m.Point == filepath.Clean(c.Mount) {
 			all = append(all, fmt.Sprintf("/etc/fstab mounts %s at boot: remove the line", c.Mount))
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
@@ -127,21 +128,8 @@ func (d *Device) Look(ctx context.Context) (Look, error) {
 
 func (d *Device) mounted(ctx context.Context) (bool, error) {
 	text, err := d.run(ctx, "cat", "/proc/self/mounts")
-	if err != nil {
-		return false, err
-	}
-	for line := range strings.Lines(text) {
-		fields := strings.Fields(line)
-		if len(fields) > 1 && unescape(fields[1]) == filepath.Clean(d.cfg.Mount) {
-			return true, nil
-		}
-	}
-	return false, nil
-}
-
-// unescape decodes the octal escapes in a field of fstab(5) or /proc/mounts.
-func unescape(name string) string {
-	return strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(name)
+	isOurs := func(m volumes.Mount) bool { return m.Point == filepath.Clean(d.cfg.Mount) }
+	return err == nil && slices.ContainsFunc(volumes.ParseMounts(text), isOurs), err
 }
 
 // busyTimeout limits the wait for a disk that is still busy for a moment. A stopping server removes its lock

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 )
 
 // ownPrograms are the programs that release the disk in a switchover, together with their child processes.
@@ -16,9 +18,9 @@ const maxNamed = 10
 
 // mountsBelow names the file systems in the text of /proc/mounts that are mounted within mount.
 func mountsBelow(table, mount string) (names []string) {
-	for line := range strings.Lines(table) {
-		if fields := strings.Fields(line); len(fields) > 1 && strings.HasPrefix(unescape(fields[1]), mount+"/") && len(names) < maxNamed {
-			names = append(names, "the mount "+unescape(fields[1]))
+	for _, m := range volumes.ParseMounts(table) {
+		if strings.HasPrefix(m.Point, mount+"/") && len(names) < maxNamed {
+			names = append(names, "the mount "+m.Point)
 		}
 	}
 	return names

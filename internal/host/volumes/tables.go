@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -16,22 +17,52 @@ var (
 		`nfs4?|cifs|smb3|ceph|glusterfs|gfs2|ocfs2|lustre)\b`)
 )
 
-// mountPoints returns the mount points that this process sees (proc_pid_mountinfo(5)). The value is false for a directory
-// that is bound onto itself, which is how systemd implements ProtectSystem and ReadWritePaths.
-func mountPoints(root string) (map[string]bool, error) {
-	text, err := os.ReadFile(filepath.Join(root, "proc/self/mountinfo"))
-	type mount struct{ parent, device, source, point string }
-	byID, points := map[string]mount{}, map[string]bool{}
-	for line := range strings.Lines(string(text)) {
-		if f := strings.Split(line, " "); len(f) > 4 {
-			byID[f[0]] = mount{f[1], f[2], f[3], f[4]}
+// MountInfo is the file that lists the mounts that this process sees (proc_pid_mountinfo(5)).
+const MountInfo = "/proc/self/mountinfo"
+
+// rows returns the unescaped fields of each line of a mount table that has at least n fields and is no comment.
+func rows(text string, n int) (all [][]string) {
+	for line := range strings.Lines(text) {
+		f := strings.FieldsFunc(line, func(r rune) bool { return strings.ContainsRune(" \t\r\n", r) })
+		if len(f) >= n && f[0][0] != '#' {
+			for i := range f {
+				f[i] = escapes.Replace(f[i])
+			}
+			all = append(all, f)
 		}
 	}
-	for _, m := range byID {
-		p, point := byID[m.parent], escapes.Replace(m.point)
-		points[point] = points[point] || p.device != m.device || m.source != filepath.Join(p.source, strings.TrimPrefix(m.point, p.point))
+	return all
+}
+
+// A Mount is a line of fstab(5) or /proc/mounts.
+type Mount struct{ Source, Point, Type, Options string }
+
+// ParseMounts parses the text of fstab(5) or /proc/mounts.
+func ParseMounts(text string) (all []Mount) {
+	for _, f := range rows(text, 2) {
+		f = append(f, "", "")
+		all = append(all, Mount{Source: f[0], Point: filepath.Clean(f[1]), Type: f[2], Options: f[3]})
 	}
-	return points, err
+	return all
+}
+
+// MountPoints returns the mount points in a file such as MountInfo. The value is false for a directory that is bound
+// onto itself, which is how systemd implements ProtectSystem and ReadWritePaths.
+func MountPoints(file string) (map[string]bool, error) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, fmt.Errorf("list mount points: %w", err)
+	}
+	type mount struct{ parent, device, source, point string }
+	byID, points := map[string]mount{}, map[string]bool{}
+	for _, f := range rows(string(text), 5) {
+		byID[f[0]] = mount{f[1], f[2], f[3], f[4]}
+	}
+	for _, m := range byID {
+		p := byID[m.parent]
+		points[m.point] = points[m.point] || p.device != m.device || m.source != filepath.Join(p.source, strings.TrimPrefix(m.point, p.point))
+	}
+	return points, nil
 }
 
 // readFstab returns the type and the options of each mount point in fstab(5), separated by commas. It
@@ -39,9 +70,9 @@ func mountPoints(root string) (map[string]bool, error) {
 func readFstab(root string) map[string]string {
 	text, _ := os.ReadFile(filepath.Join(root, "etc/fstab")) // A host need not have the file.
 	all := map[string]string{}
-	for line := range strings.Lines(string(text)) {
-		if f := strings.Fields(line); len(f) > 1 && f[0][0] != '#' && filepath.Clean(f[0]) != filepath.Clean(f[1]) {
-			all[filepath.Clean(escapes.Replace(f[1]))] = strings.Join(f[2:], ",")
+	for _, m := range ParseMounts(string(text)) {
+		if filepath.Clean(m.Source) != m.Point {
+			all[m.Point] = m.Type + "," + m.Options
 		}
 	}
 	return all

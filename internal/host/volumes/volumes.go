@@ -68,9 +68,9 @@ func Passed(dataDirectory string, others ...string) []string {
 
 // At returns the volumes for a result of Passed. It is the part of Of that reads the tables of mounts.
 func At(root string, passed []string) (List, error) {
-	mounted, err := mountPoints(root)
+	mounted, err := MountPoints(filepath.Join(root, MountInfo))
 	if err != nil {
-		return nil, fmt.Errorf("list mount points: %w", err)
+		return nil, err
 	}
 	var all List
 	fstab := readFstab(root)

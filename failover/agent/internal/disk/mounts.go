@@ -3,12 +3,16 @@ package disk
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 )
 
 // NoSiblingError means that a directory is a mount point, or that its parent is not writable.
@@ -18,7 +22,7 @@ func (e NoSiblingError) Unwrap() error { return e.error }
 
 // CheckSibling returns an error if no directory can be created next to dir and renamed to replace it.
 func CheckSibling(dir string) error {
-	itself, err := IsMountPoint(MountTable, dir)
+	itself, err := IsMountPoint(volumes.MountInfo, dir)
 	if err != nil {
 		return err
 	}
@@ -31,27 +35,18 @@ func CheckSibling(dir string) error {
 	return nil
 }
 
-// MountTable is the file that lists the mount points that this process sees (proc_pid_mountinfo(5)).
-const MountTable = "/proc/self/mountinfo"
-
-var mountEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-
 // IsMountPoint reports whether dir is a mount point. It returns an error if there is a mount point below dir,
 // because that can be neither moved nor removed.
 func IsMountPoint(table, dir string) (itself bool, err error) {
-	content, err := os.ReadFile(table)
-	if err != nil {
-		return false, fmt.Errorf("list mount points: %w", err)
-	}
-	for line := range strings.Lines(string(content)) {
-		point := mountEscapes.Replace(strings.Fields(line)[4])
+	points, err := volumes.MountPoints(table)
+	for _, point := range slices.Sorted(maps.Keys(points)) {
 		if strings.HasPrefix(point, dir+"/") {
 			return false, fmt.Errorf("a rebuild cannot replace %s, because %s is a mount point: mount that disk elsewhere, and create a symbolic link to a directory on it",
 				dir, point)
 		}
 		itself = itself || point == dir
 	}
-	return itself, nil
+	return itself, err
 }
 
 // Device returns the number of the file system that holds path.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/fakeproc"
+	"github.com/pgproxy/pgproxy/internal/host/volumes"
 )
 
 // TestMountPoint checks that a mount point that prevents renaming or emptying a directory is detected before
@@ -25,7 +26,7 @@ func TestMountPoint(t *testing.T) {
 	container := fakeproc.Start(t, fmt.Sprintf("mount --bind '%[1]s' '%[1]s'; mount --bind %[2]s %[2]s; echo here; exec cat", data, wal), fakeproc.OwnMounts())
 	table := fmt.Sprintf("/proc/%d/mountinfo", container)
 	for _, d := range []string{data, wal, filepath.Dir(wal)} {
-		if itself, err := IsMountPoint(MountTable, d); itself || err != nil {
+		if itself, err := IsMountPoint(volumes.MountInfo, d); itself || err != nil {
 			t.Errorf("%s: %t, %v", d, itself, err)
 		}
 		itself, err := IsMountPoint(table, d)
