@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -62,10 +61,8 @@ func transferredBy(group int) (bytes uint64) {
 	pids, _ := pgproc.All()
 	for _, pid := range pids {
 		if own, _ := syscall.Getpgid(pid); own == group {
-			var read, written uint64
-			counters, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
-			_, _ = fmt.Sscanf(string(counters), "rchar: %d\nwchar: %d", &read, &written)
-			bytes += read + written
+			counters := pgproc.IO(pid)
+			bytes += counters.RChar + counters.WChar
 		}
 	}
 	return bytes

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -338,12 +337,8 @@ func killBaseBackups(dir string) error {
 		return err
 	}
 	for _, pid := range all {
-		content, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if err != nil {
-			continue // the process has exited
-		}
-		args := strings.Split(string(content), "\x00")
-		if filepath.Base(args[0]) != "pg_basebackup" ||
+		args := pgproc.Args(pid)
+		if len(args) == 0 || filepath.Base(args[0]) != "pg_basebackup" ||
 			// Leave other processes alone, including an operator's own pg_basebackup.
 			!slices.Contains(args, dir) || !slices.Contains(args, "--label="+backupLabel) {
 			continue

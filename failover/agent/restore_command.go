@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"math"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // A standby runs restore_command when it starts and whenever its stream breaks. That can get in the way:
@@ -202,17 +202,13 @@ func (a *Agent) killHungRestore(ctx context.Context, seen map[int]time.Time) err
 	// The startup process also runs recovery_end_command, which is part of the promotion and must not be
 	// killed. Recognize it by its text up to the first placeholder.
 	last, _, _ := strings.Cut(row[1], "%")
-	stats, err := filepath.Glob("/proc/[0-9]*/stat")
-	for _, path := range stats {
-		content, readErr := os.ReadFile(path)
-		if readErr != nil {
-			continue // the process has exited
-		}
-		// The state and the parent's process ID follow the process name (proc_pid_stat(5)).
-		_, rest, _ := strings.Cut(string(content), ") ")
-		command, _ := os.ReadFile(filepath.Join(filepath.Dir(path), "cmdline"))
-		if words := strings.Fields(rest); len(words) > 1 && words[1] == row[0] && (last == "" || !strings.Contains(string(command), last)) {
-			pid, parseErr := strconv.Atoi(filepath.Base(filepath.Dir(path)))
+	startup, err := strconv.Atoi(row[0])
+	if err != nil {
+		return err
+	}
+	children, err := pgproc.Children(startup)
+	for _, pid := range children {
+		if last == "" || !strings.Contains(strings.Join(pgproc.Args(pid), " "), last) {
 			if _, ok := seen[pid]; !ok {
 				seen[pid] = time.Now()
 			}
@@ -220,7 +216,7 @@ func (a *Agent) killHungRestore(ctx context.Context, seen map[int]time.Time) err
 				continue
 			}
 			a.log.Warn("killing restore_command, because it delays the promotion and the standby needs nothing from the archive")
-			err = errors.Join(err, parseErr, datadir.Signal(pid, syscall.SIGKILL))
+			err = errors.Join(err, datadir.Signal(pid, syscall.SIGKILL))
 		}
 	}
 	return err

@@ -11,16 +11,18 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/plan"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // bootID returns a string that changes with each start of the machine or container. An operator's manual
 // shutdown of the server is honored only until the next such start.
 func bootID() string {
 	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	first, _ := os.ReadFile("/proc/1/stat")
-	_, rest, _ := strings.Cut(string(first), ") ")
-	words := append(strings.Fields(rest), make([]string, 20)...)
-	return strings.TrimSpace(string(id)) + "/" + words[19] // starttime field of process 1 (proc_pid_stat(5))
+	boot := strings.TrimSpace(string(id)) + "/"
+	if first := pgproc.Stat(1); first.PID != 0 { // The mount option hidepid hides the process.
+		boot += strconv.FormatUint(first.Starttime, 10)
+	}
+	return boot
 }
 
 // stopCause returns the saved reason why the server is stopped. It returns StoppedBeforeAgent if no reason

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/host/volumes"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
 
 // ownPrograms are the programs that release the disk in a switchover, together with their child processes.
@@ -35,42 +36,30 @@ func processesUsing(mount string, except []string) string {
 	}
 	table, _ := os.ReadFile("/proc/self/mounts")
 	names := mountsBelow(string(table), mount)
-	dirs, _ := filepath.Glob("/proc/[0-9]*")
-	for _, dir := range dirs {
-		pid := filepath.Base(dir)
+	pids, _ := pgproc.All() // The result only adds detail to an error.
+	for _, pid := range pids {
 		if descendsFrom(pid, except) {
 			continue
 		}
+		dir := fmt.Sprint("/proc/", pid)
 		links, _ := filepath.Glob(dir + "/fd/*")
 		mapped, _ := os.ReadFile(dir + "/maps") // Each line ends with the path of its file.
 		if !slices.ContainsFunc(append(links, dir+"/cwd", dir+"/root", dir+"/exe"), inMount) && !strings.Contains(string(mapped), " "+mount+"/") {
 			continue
 		}
-		if name, _ := nameAndParent(pid); name != "" && len(names) < maxNamed {
-			names = append(names, fmt.Sprintf("%s (%s)", name, pid))
+		if name := pgproc.Stat(pid).Comm; name != "" && len(names) < maxNamed {
+			names = append(names, fmt.Sprintf("%s (%d)", name, pid))
 		}
 	}
 	return strings.Join(names, ", ")
 }
 
 // descendsFrom reports whether a process or one of its ancestors runs one of the programs.
-func descendsFrom(pid string, programs []string) bool {
-	for name := ""; pid != ""; {
-		if name, pid = nameAndParent(pid); slices.Contains(programs, name) {
+func descendsFrom(pid int, programs []string) bool {
+	for p := pgproc.Stat(pid); p.PID != 0; p = pgproc.Stat(p.PPID) {
+		if slices.Contains(programs, p.Comm) {
 			return true
 		}
 	}
 	return false
-}
-
-// nameAndParent returns the name of a process and the ID of its parent. Both are "" if there is no such process.
-func nameAndParent(pid string) (name, parent string) {
-	stat, _ := os.ReadFile("/proc/" + pid + "/stat")
-	// The format is "PID (NAME) STATE PARENT ...", and the name may contain parentheses.
-	_, text, _ := strings.Cut(string(stat), "(")
-	end := strings.LastIndex(text, ")")
-	if fields := strings.Fields(text[end+1:]); end >= 0 && len(fields) > 1 {
-		return text[:end], fields[1]
-	}
-	return "", ""
 }

@@ -1,13 +1,13 @@
 package pgproc
 
 import (
-	"fmt"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // MeterInterval is the time between two readings of a Meter.
@@ -53,7 +53,7 @@ func (m *Meter) Read(dir string) Reading {
 	pids, _ := In(dir) // Processes that cannot be listed show no progress.
 	now, seen := time.Now(), make(map[int]counters)
 	for _, pid := range pids {
-		if title := workerTitle.FindStringSubmatch(strings.TrimRight(procFile(pid, "cmdline"), "\x00 ")); title != nil {
+		if title := workerTitle.FindStringSubmatch(strings.TrimRight(strings.Join(Args(pid), "\x00"), "\x00 ")); title != nil {
 			seen[pid] = readCounters(pid, title)
 		}
 	}
@@ -109,18 +109,20 @@ var segmentPath = regexp.MustCompile(`/[0-9A-F]{24}$`)
 
 // readCounters reads the counters of a process, given the submatches of workerTitle.
 func readCounters(pid int, title []string) counters {
-	stat, text := ParseStat(procFile(pid, "stat")), procFile(pid, "io")+procFile(pid, "status")
+	stat, status, own := Stat(pid), read(pid, procfs.Proc.NewStatus), read(pid, mainThreadIO)
 	isSegment := func(f OpenFile) bool { return segmentPath.MatchString(f.Path) }
 	return counters{
-		checkpointer: title[1] == "checkpointer", segment: title[2], syncing: stat.State == 'D' || strings.Contains(title[0], " performing "),
-		bytes: counter(text, "rchar") + counter(text, "wchar"), wakeups: counter(text, "voluntary_ctxt_switches"), cpu: stat.CPU,
+		checkpointer: title[1] == "checkpointer", segment: title[2], syncing: stat.State == "D" || strings.Contains(title[0], " performing "),
+		bytes: own.RChar + own.WChar, wakeups: status.VoluntaryCtxtSwitches, cpu: CPUTime(stat),
 		withoutWAL: title[1] == "startup" && !slices.ContainsFunc(OpenFiles(pid), isSegment),
 	}
 }
 
-// procFile returns a file of the process's main thread, whose counters exclude children such as restore_command. It
-// returns "" if the process has exited.
-func procFile(pid int, name string) string {
-	content, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/%s", pid, name))
-	return string(content)
+// mainThreadIO returns the counters of a process's main thread, which exclude children such as restore_command.
+func mainThreadIO(p procfs.Proc) (procfs.ProcIO, error) {
+	thread, err := p.Thread(p.PID)
+	if err != nil {
+		return procfs.ProcIO{}, err
+	}
+	return thread.IO()
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/prometheus/procfs"
 )
 
 // In returns the IDs of the PostgreSQL processes whose working directory is dir. Every process of a server
@@ -30,21 +32,13 @@ func In(dir string) ([]int, error) {
 }
 
 // All returns the IDs of all processes on this machine or in this container.
-func All() ([]int, error) {
-	proc, err := os.Open("/proc")
+func All() (pids []int, err error) {
+	all, err := procfs.AllProcs()
 	if err != nil {
 		return nil, fmt.Errorf("list processes: %w", err)
 	}
-	defer proc.Close()
-	names, err := proc.Readdirnames(-1)
-	if err != nil {
-		return nil, fmt.Errorf("list processes: %w", err)
-	}
-	pids := make([]int, 0, len(names))
-	for _, name := range names {
-		if pid, err := strconv.Atoi(name); err == nil {
-			pids = append(pids, pid)
-		}
+	for _, p := range all {
+		pids = append(pids, p.PID)
 	}
 	return pids, nil
 }
@@ -52,8 +46,8 @@ func All() ([]int, error) {
 // MayBePostmaster reports whether a process that In returned may be the postmaster. The postmaster's children
 // can be ruled out because they replace their command line with a title such as "postgres: checkpointer".
 func MayBePostmaster(pid int) bool {
-	line, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "cmdline"))
-	return err == nil && len(line) > 0 && !strings.HasPrefix(string(line), "postgres: ")
+	args := Args(pid)
+	return len(args) > 0 && !strings.HasPrefix(args[0], "postgres: ")
 }
 
 // runsPostgres reports whether a process, given by its /proc directory, runs PostgreSQL. The executable's

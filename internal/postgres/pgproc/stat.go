@@ -6,45 +6,54 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
-// Stat is a part of /proc/PID/stat (see proc(5)). It is zero if the process is unknown.
-type Stat struct {
-	State  byte // a letter such as R, S, D or T
-	Parent int
-	CPU    time.Duration // user and system CPU time
+// read calls a method of procfs.Proc. It returns the zero value if the process has exited or hides the file.
+func read[T any](pid int, method func(procfs.Proc) (T, error)) (value T) {
+	if p, err := procfs.NewProc(pid); err == nil {
+		if v, err := method(p); err == nil {
+			return v
+		}
+	}
+	return value
 }
 
-// ParseStat parses a line of the form "PID (NAME) STATE ...". NAME may contain any character.
-func ParseStat(line string) Stat {
-	fields := strings.Fields(line[strings.LastIndexByte(line, ')')+1:])
-	if len(fields) < 13 {
-		return Stat{}
-	}
-	const tick = 10 * time.Millisecond // USER_HZ is 100 on all supported architectures
-	user, _ := strconv.Atoi(fields[11])
-	system, _ := strconv.Atoi(fields[12])
-	return Stat{State: fields[0][0], Parent: number(fields[1]), CPU: time.Duration(user+system) * tick}
+// Stat returns /proc/PID/stat (proc_pid_stat(5)). It is zero if the process is unknown.
+func Stat(pid int) procfs.ProcStat { return read(pid, procfs.Proc.Stat) }
+
+// CPUTime returns the user and system CPU time of a process.
+func CPUTime(s procfs.ProcStat) time.Duration {
+	return time.Duration(s.CPUTime() * float64(time.Second))
+}
+
+// IO returns the I/O counters of a process and its finished children (proc_pid_io(5)). They are zero if they are unknown.
+func IO(pid int) procfs.ProcIO { return read(pid, procfs.Proc.IO) }
+
+// Args returns the command line of a process, without empty arguments at its end. It is empty for a zombie and for a
+// process that has exited.
+func Args(pid int) []string { return read(pid, procfs.Proc.CmdLine) }
+
+// Title returns Args as one line. PostgreSQL's child processes replace it with a text such as "postgres: checkpointer".
+func Title(pid int) string { return strings.TrimSpace(strings.Join(Args(pid), " ")) }
+
+// Children returns the IDs of a process's children, including zombies.
+func Children(parent int) ([]int, error) {
+	all, err := All()
+	return slices.DeleteFunc(all, func(pid int) bool { return parent == 0 || Stat(pid).PPID != parent }), err
 }
 
 // Asleep reports whether a process waits for something other than the disk or a child. If two calls return the same
 // number of wakeups, it has not run in between.
 func Asleep(pid int) (wakeups uint64, asleep bool) {
-	all, err := All()
-	isChild := func(other int) bool { return ParseStat(procFile(other, "stat")).Parent == pid }
-	asleep = err == nil && ParseStat(procFile(pid, "stat")).State == 'S' && !slices.ContainsFunc(all, isChild)
-	return counter(procFile(pid, "status"), "voluntary_ctxt_switches"), asleep
-}
-
-// counter returns the number in the line "key: number" of a text, or 0 if the kernel lacks that counter.
-func counter(text, key string) uint64 {
-	_, rest, _ := strings.Cut("\n"+text, "\n"+key+":")
-	value, _, _ := strings.Cut(rest, "\n")
-	n, _ := strconv.ParseUint(strings.TrimSpace(value), 10, 64)
-	return n
+	if Stat(pid).State == "S" {
+		children, err := Children(pid)
+		asleep = err == nil && len(children) == 0
+	}
+	return read(pid, procfs.Proc.NewStatus).VoluntaryCtxtSwitches, asleep
 }
 
 // An OpenFile is a file descriptor of a process.
@@ -74,9 +83,7 @@ func (f OpenFile) Writable() bool {
 func Each(dir, word string, visit func(pid int, title string) error) error {
 	pids, err := In(dir)
 	for _, pid := range pids {
-		cmdline, readErr := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		title := strings.TrimRight(string(cmdline), "\x00 ")
-		if readErr == nil && strings.HasPrefix(title, "postgres: ") && slices.Contains(strings.Fields(title), word) {
+		if title := Title(pid); strings.HasPrefix(title, "postgres: ") && slices.Contains(strings.Fields(title), word) {
 			err = errors.Join(err, visit(pid, title))
 		}
 	}

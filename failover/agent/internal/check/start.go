@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
+
+	"github.com/prometheus/procfs"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
@@ -175,19 +175,13 @@ func (c *pass) checkListenNames(ctx context.Context) {
 }
 
 // hostMemory reads /proc/meminfo. The result is zero if that fails.
-func hostMemory() (m readiness.Memory) {
-	content, _ := os.ReadFile("/proc/meminfo")
-	for line := range strings.Lines(string(content)) {
-		name, value, _ := strings.Cut(line, ":")
-		kilobytes, _ := strconv.ParseUint(strings.TrimSuffix(strings.TrimSpace(value), " kB"), 10, 64)
-		switch name {
-		case "MemTotal", "SwapTotal":
-			m.Total += kilobytes << 10
-		case "Hugetlb":
-			m.HugePages = kilobytes << 10
-		}
+func hostMemory() readiness.Memory {
+	var info procfs.Meminfo
+	if proc, err := procfs.NewDefaultFS(); err == nil {
+		info, _ = proc.Meminfo()
 	}
-	return m
+	size := func(field *uint64) uint64 { return *cmp.Or(field, new(uint64)) }
+	return readiness.Memory{Total: size(info.MemTotalBytes) + size(info.SwapTotalBytes), HugePages: size(info.HugetlbBytes)}
 }
 
 // checkLibraries looks for the libraries that a login and a standby load. dir is local.LibraryDirectory.

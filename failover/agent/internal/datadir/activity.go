@@ -24,16 +24,11 @@ func StateOfProcess(dir string, pid int) ProcessState {
 	if cwd, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid)); err != nil || cwd != dir {
 		return ProcessState{}
 	}
-	content, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
+	s := pgproc.Stat(pid)
+	if s.State == "" {
 		return ProcessState{}
 	}
-	return parseProcessState(string(content))
-}
-
-func parseProcessState(stat string) ProcessState {
-	s := pgproc.ParseStat(stat)
-	return ProcessState{letter: s.State, cpuTime: s.CPU}
+	return ProcessState{letter: s.State[0], cpuTime: pgproc.CPUTime(s)}
 }
 
 // Unknown reports whether the process is not visible, or does not belong to the server.

@@ -5,19 +5,6 @@ import (
 	"time"
 )
 
-func TestParseProcessState(t *testing.T) {
-	for stat, want := range map[string]ProcessState{
-		"7 (postgres) S 1 7 7 0 -1 4194560 10 0 0 0 12 34 0 0 20": {'S', 460 * time.Millisecond},
-		"7 (a ) R 1) T 1 7 7 0 -1 4194560 10 0 0 0 1 2 0 0 20":    {'T', 30 * time.Millisecond},
-		"":           {},
-		"7 (x) S 1 ": {},
-	} {
-		if got := parseProcessState(stat); got != want {
-			t.Errorf("%q: %+v, want %+v", stat, got, want)
-		}
-	}
-}
-
 // TestActivity checks that a process counts as idle from the first observation that finds it idle until one
 // finds that it has run.
 func TestActivity(t *testing.T) {

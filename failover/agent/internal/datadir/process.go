@@ -141,11 +141,9 @@ func ProcessesIn(dir string) string {
 	}
 	all := make([]string, 0, len(pids))
 	for _, pid := range pids {
-		name, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if err != nil {
-			continue // the process has exited
+		if title := pgproc.Title(pid); title != "" { // Otherwise the process has exited.
+			all = append(all, fmt.Sprintf("%d (%s)", pid, title))
 		}
-		all = append(all, fmt.Sprintf("%d (%s)", pid, strings.TrimSpace(strings.ReplaceAll(string(name), "\x00", " "))))
 	}
 	return strings.Join(all, ", ")
 }

@@ -3,10 +3,11 @@ package update
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
+
+	"github.com/prometheus/procfs"
 )
 
 // packageManagers are the process names of package managers.
@@ -18,7 +19,7 @@ var lockFiles = []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/
 // PackageManagerRunning reports whether a package manager is at work. The locks also reveal a daemon such as PackageKit,
 // and a process that hidepid hides.
 func PackageManagerRunning() bool {
-	processes, _ := filepath.Glob("/proc/[0-9]*")
+	processes, _ := procfs.AllProcs() // If they cannot be listed, the locks remain.
 	return slices.ContainsFunc(lockFiles, locked) || slices.ContainsFunc(processes, isPackageManager)
 }
 
@@ -38,16 +39,16 @@ func locked(path string) bool {
 	return false
 }
 
-// isPackageManager reports whether a directory in /proc belongs to a package manager. It excludes
+// isPackageManager reports whether a process is a package manager. It excludes
 // unattended-upgrade-shutdown, which always runs and installs nothing. The kernel truncates that name to the
 // same string as unattended-upgrade.
-func isPackageManager(process string) bool {
+func isPackageManager(process procfs.Proc) bool {
 	// The process may have exited, and the name is then empty.
-	name, _ := os.ReadFile(filepath.Join(process, "comm"))
-	if !slices.Contains(packageManagers, strings.TrimSpace(string(name))) {
+	name, _ := process.Comm()
+	if !slices.Contains(packageManagers, name) {
 		return false
 	}
-	command, _ := os.ReadFile(filepath.Join(process, "cmdline"))
+	command, _ := process.CmdLine()
 	// A zombie has an empty command line.
-	return len(command) > 0 && !strings.Contains(string(command), "unattended-upgrade-shutdown")
+	return len(command) > 0 && !strings.Contains(strings.Join(command, " "), "unattended-upgrade-shutdown")
 }

@@ -12,6 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/procfs"
+
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
@@ -118,12 +120,14 @@ func TestPackageManagers(t *testing.T) {
 		{"sleep", "sleep\x00dpkg"}:      false,
 	} {
 		dir := t.TempDir()
-		for name, content := range map[string]string{"comm": command[0] + "\n", "cmdline": command[1]} {
-			if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
-				t.Fatal(err)
-			}
+		err := errors.Join(os.Mkdir(dir+"/7", 0o700),
+			os.WriteFile(dir+"/7/comm", []byte(command[0]+"\n"), 0o600), os.WriteFile(dir+"/7/cmdline", []byte(command[1]), 0o600))
+		proc, fsErr := procfs.NewFS(dir)
+		process, procErr := proc.Proc(7)
+		if err := errors.Join(err, fsErr, procErr); err != nil {
+			t.Fatal(err)
 		}
-		if got := isPackageManager(dir); got != want {
+		if got := isPackageManager(process); got != want {
 			t.Errorf("%q is a package manager at work: %t", command, got)
 		}
 	}
