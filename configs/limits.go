@@ -1,12 +1,14 @@
 package configs
 
 import (
+	"bytes"
 	"fmt"
 
 	"github.com/goccy/go-yaml/lexer"
 	"github.com/goccy/go-yaml/token"
 
 	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // These limits on the YAML text are checked before the parser runs. The parser needs several hundred bytes
@@ -32,6 +34,8 @@ const maxHosts = 1000
 // tokenize returns the tokens of the text, or an error if the text exceeds a limit.
 func tokenize(name string, data []byte) (token.Tokens, *Fault) {
 	switch marks, gap := countMarks(data); {
+	case bytes.IndexByte(data, 0) >= 0:
+		return nil, &Fault{File: name, Message: textfile.ErrNUL.Error()}
 	case gap > maxGap:
 		return nil, &Fault{File: name, Message: fmt.Sprintf("the file has more than %d empty lines in a row", maxGap)}
 	case marks > maxMarks:

@@ -55,11 +55,7 @@ func ParseShared(name string, data []byte, shared map[string]string) *File {
 		f.Faults = Faults{{File: name, Message: fmt.Sprintf("the file is longer than %d bytes", inputlimit.MaxFile)}}
 		return f
 	}
-	data, err := textfile.UTF8(data)
-	if err != nil {
-		f.AddFault("", "%v", err)
-		return f
-	}
+	data = []byte(textfile.Decode(data))
 	tokens, exceeded := tokenize(name, data)
 	if exceeded != nil {
 		f.Faults = Faults{*exceeded}

@@ -54,11 +54,8 @@ func SharedValues(name, text string) (map[string]string, error) {
 
 // parseYAML parses a text within the limits of a configuration file. The result is nil for an empty text.
 func parseYAML(name, text string) (ast.Node, error) {
-	data, err := textfile.UTF8([]byte(text))
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", name, err)
-	}
-	tokens, exceeded := tokenize(name, data)
+	text = textfile.Decode([]byte(text))
+	tokens, exceeded := tokenize(name, []byte(text))
 	if exceeded != nil {
 		return nil, *exceeded
 	}

@@ -78,7 +78,11 @@ func (c *Client) clientTLS(t Target) (*tls.Config, error) {
 		return nil, err
 	}
 	secret := secrets[0]
-	id, err := identity.New([]byte(secret), operatorName(), []byte(secrets[len(secrets)-1]))
+	var others [][]byte
+	for _, other := range secrets[1:] {
+		others = append(others, []byte(other))
+	}
+	id, err := identity.New([]byte(secret), operatorName(), others...)
 	if err != nil {
 		return nil, fmt.Errorf("load %s: %w", file, err)
 	}

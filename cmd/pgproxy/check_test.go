@@ -21,6 +21,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -72,7 +73,7 @@ func selfSigned(t *testing.T) (cert, key string) {
 	return cert, key
 }
 
-const inUTF16 = "the file is in UTF-16 (Notepad calls it \"Unicode\"): save it as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8\n"
+const hasNUL = "found a NUL byte: save the file as text in UTF-8\n"
 
 // utf16LE encodes an ASCII text as UTF-16, as Notepad saves it.
 func utf16LE(text string) string {
@@ -348,28 +349,46 @@ func TestCheck(t *testing.T) {
 			status: exitFailure,
 		},
 		{
-			name:   "configuration in UTF-16",
-			files:  map[string]string{"pgproxy.yaml": utf16LE(backends)},
-			stderr: "DIR/pgproxy.yaml:1:1: " + inUTF16,
+			name: "files in UTF-16",
+			files: map[string]string{
+				"pgproxy.yaml": utf16LE(backends + "monitor: {password_file: monitor.password}\nauth: {hba_file: hba.conf, password_file: passwords, user_file: users}\n" +
+					"on_event: [{url_file: url, header_file: headers}]\n" +
+					"pcp: {unix_socket: pcp.sock, token_file: token, pgpool: {listen: \"127.0.0.1:9897\", users_file: pcp.conf}}\n"),
+				"monitor.password": utf16LE("s3cret\r\n"),
+				"hba.conf":         utf16LE("include more.conf\r\n"),
+				"more.conf":        utf16LE("host all all all scram-sha-256\r\n"),
+				"passwords":        utf16LE("*:*:*:app:s3cret\r\n"),
+				"users":            utf16LE(`"app" "s3cret"`),
+				"url":              utf16LE("https://hooks.example/a\r\n"),
+				"headers":          utf16LE("Authorization: s3cret\r\n"),
+				"token":            utf16LE(newSecret() + " \r\n"),
+				"pcp.conf":         utf16LE("admin:" + strings.Repeat("0", 32)),
+			},
+			stdout: "DIR/pgproxy.yaml: ok\n",
+		},
+		{
+			name:   "configuration in UTF-16 without a byte order mark",
+			files:  map[string]string{"pgproxy.yaml": utf16LE("password: s3cret\n")[2:]},
+			stderr: "DIR/pgproxy.yaml: " + hasNUL,
 			status: exitFailure,
 		},
 		{
-			name: "other files in UTF-16",
+			name: "other files in UTF-16 without a byte order mark",
 			files: map[string]string{
 				"pgproxy.yaml":     backends + "monitor: {password_file: monitor.password}\nauth: {hba_file: hba.conf, password_file: passwords}\n",
-				"monitor.password": utf16LE("s3cret\r\n"),
-				"hba.conf":         utf16LE("host all all all scram-sha-256\r\n"),
-				"passwords":        utf16LE("*:*:*:app:s3cret\r\n"),
+				"monitor.password": utf16LE("s3cret\r\n")[2:],
+				"hba.conf":         utf16LE("host all all all ldap ldapbindpasswd=s3cret\r\n")[2:],
+				"passwords":        utf16LE("*:*:*:app:s3cret")[2:],
 			},
-			stderr: "DIR/pgproxy.yaml:4:11: monitor.password_file: read secret file DIR/monitor.password: " + inUTF16 +
-				"DIR/pgproxy.yaml:5:8: auth.hba_file: read DIR/hba.conf: " + inUTF16 +
-				"DIR/pgproxy.yaml:5:28: auth.password_file: read password file DIR/passwords: " + inUTF16,
+			stderr: "DIR/pgproxy.yaml:4:11: monitor.password_file: secret file DIR/monitor.password: " + hasNUL +
+				"DIR/pgproxy.yaml:5:8: auth.hba_file: DIR/hba.conf:1: " + hasNUL +
+				"DIR/pgproxy.yaml:5:28: auth.password_file: DIR/passwords:1: " + hasNUL,
 			status: exitFailure,
 		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			if text := tt.files["pgproxy.yaml"]; tt.status == exitOK && !strings.Contains(text, "pcp: ") {
+			if text := tt.files["pgproxy.yaml"]; tt.status == exitOK && !strings.Contains(textfile.Decode([]byte(text)), "pcp: ") {
 				// Avoid the socket of a real pgproxy on this machine.
 				tt.files["pgproxy.yaml"] = text + "pcp: {unix_socket: pcp.sock}\n"
 			}

@@ -1,7 +1,6 @@
 package importer
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -9,7 +8,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/text/textfile"
@@ -143,32 +141,19 @@ type member struct {
 	entries []entry // pgproxy.yaml entries that are specific to this host
 }
 
-// readText returns the content of a file as UTF-8, with line endings converted to line feeds. A file that is
-// not valid UTF-8 is decoded as Latin-1, because comments are sometimes written in that encoding or in the
-// similar Windows-1252.
+// readText returns the text of a file, with line endings converted to line feeds.
 func (t *translation) readText(path string) (string, error) {
 	data, err := t.ReadFile(path)
 	if err != nil {
 		return "", err
 	}
-	if data, err = textfile.UTF8(data); err != nil {
-		return "", fmt.Errorf("%s: %w", path, err)
-	}
-	if i := bytes.IndexByte(data, 0); i >= 0 {
-		return "", fmt.Errorf("%s:%d: the line contains a NUL byte, so this is not a text file", path, 1+bytes.Count(data[:i], []byte("\n")))
-	}
-	if !utf8.Valid(data) {
-		runes := make([]rune, len(data))
-		for i, b := range data {
-			runes[i] = rune(b)
-		}
-		data = []byte(string(runes))
-	}
-	text := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(data))
+	text := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(textfile.Decode(data))
 	number := 0
 	for line := range strings.Lines(text) {
 		if number++; len(line) > maxLine {
 			return "", fmt.Errorf("%s:%d: the line is longer than %d bytes", path, number, maxLine)
+		} else if strings.Contains(line, "\x00") {
+			return "", fmt.Errorf("%s:%d: %w", path, number, textfile.ErrNUL)
 		}
 	}
 	if t.lineCount += number; t.lineCount > maxLines {
@@ -189,14 +174,15 @@ func (t *translation) readRelated(name string) (path, text string, found bool) {
 	return path, text, t.wasRead(err)
 }
 
-// readPasswords is like readRelated, but does not convert the file's encoding, which would change passwords.
+// readPasswords is like readRelated, but keeps the line endings, because a CR may be part of a password.
 func (t *translation) readPasswords(name string) (path, text string, found bool) {
 	path = t.relatedPath(name)
 	data, err := t.ReadFile(path)
-	if bytes.Count(data, []byte("\r")) > bytes.Count(data, []byte("\r\n")) {
+	text = textfile.Decode(data)
+	if strings.Count(text, "\r") > strings.Count(text, "\r\n") {
 		t.addNote(Unsupported, setting{file: path}, t.product+" does not take a bare CR for a line end; the import does, so all users of this file can now log in")
 	}
-	return path, string(data), t.wasRead(err)
+	return path, text, t.wasRead(err)
 }
 
 // wasRead reports whether err is nil. It records any error except that the file does not exist.

@@ -235,8 +235,7 @@ func TestFaultsNameTheLine(t *testing.T) {
 		{"pgpool.conf", oneServer + "include = 'none.conf'", `pgpool.conf:2: include: open /etc/old/none.conf`},
 		{"pgpool.conf", oneServer + "include = 'pgpool.conf'", `pgpool.conf:2: include: files include each other`},
 		{"pgpool.conf", oneServer + "enable_pool_hba = on", `pool_hba.conf: the file is missing, but enable_pool_hba is on`},
-		{"pgpool.conf", "port = 1\x00", `pgpool.conf:1: the line contains a NUL byte`},
-		{"pgpool.conf", "\xff\xfep\x00", `pgpool.conf: the file is in UTF-16`},
+		{"pgpool.conf", "port = 1\x00", `pgpool.conf:1: found a NUL byte`},
 		{"pgpool.conf", strings.ReplaceAll(threeHosts, "backend_data_directory2", "#"), `pgpool.conf: backend_data_directory2: missing`},
 		{"pgpool.conf", "port = 9999", `backend_hostname0 is missing`},
 		{"pgbouncer.ini", "[databases]\na = host=x\n[pgbouncer]\npool_mode = transaction ; all", `pgbouncer.ini:4: pool_mode: want session, transaction or statement, got "transaction ; all"`},
@@ -371,6 +370,23 @@ func TestNoteAboutHostNames(t *testing.T) {
 		result, _ := read(t, "pgpool.conf", map[string]string{"pgpool.conf": text})
 		if got := hasNote(result, Unsupported, "/etc/hosts"); got != want {
 			t.Errorf("a note recommends /etc/hosts: %t, want %t, for\n%s", got, want, text)
+		}
+	}
+}
+
+// TestPasswordsKeepTheirBytes imports passwords in Latin-1 and in UTF-16.
+func TestPasswordsKeepTheirBytes(t *testing.T) {
+	result, _ := read(t, "pgbouncer.ini", map[string]string{
+		"pgbouncer.ini": "\ufeff[pgbouncer]\nauth_file = userlist.txt\n[databases]\na = host=h user=x password=gr\xf6\xdfe\n",
+		"userlist.txt":  "\xfe\xff\x00\"\x00u\x00\"\x00 \x00\"\x00\xf6\x00\"",
+	})
+	var all strings.Builder
+	for _, f := range result.Hosts[0].Files {
+		all.WriteString(file(result, f.Name))
+	}
+	for _, want := range []string{"gr\xf6\xdfe", `"u" "ö"`} {
+		if !strings.Contains(all.String(), want) {
+			t.Errorf("the files lack %q:\n%s", want, &all)
 		}
 	}
 }

@@ -47,6 +47,7 @@ var imports = map[string]struct {
 	"internal/postgres/signalsql":  {[]string{"internal/postgres/pgwire"}, "it only rewrites a statement and its errors"},
 	"internal/network/halfopen":    {[]string{"internal/sleep"}, "it only counts and delays connections"},
 	"internal/postgres/claim":      {[]string{"internal/sleep"}, "it only needs to wait between two tries"},
+	"internal/host/secretfile":     {[]string{"internal/joining/identity", "internal/text/textfile"}, "it only needs to decode a file and to recognize a key"},
 	"internal/archtest":            {nil, "it parses the other packages instead of importing them"},
 	"lb":                           {[]string{"internal/cluster"}, "a verdict depends only on the query string and on snapshots"},
 	"lb/lbtest":                    {[]string{"lb"}, "it only builds test input for lb"},

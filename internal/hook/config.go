@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/host/secretfile"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // Config is an entry of on_event. Exactly one of Command, URL and URLFile is set.
@@ -87,7 +88,7 @@ func (c *Config) Headers() (http.Header, error) {
 	if len(data) > maxHeaderFile {
 		return nil, fmt.Errorf("header file %s is longer than %d bytes", c.HeaderFile, maxHeaderFile)
 	}
-	for i, line := range strings.Split(string(data), "\n") {
+	for i, line := range strings.Split(textfile.Decode(data), "\n") {
 		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' {
 			continue

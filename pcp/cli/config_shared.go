@@ -234,13 +234,10 @@ func readInput(cmd *cobra.Command, name string) (string, error) {
 	} else {
 		data, err = inputlimit.ReadFile(name, maxInput)
 	}
-	if err == nil {
-		data, err = textfile.UTF8(data)
-	}
 	if err != nil {
 		return "", fmt.Errorf("read %s: %w", name, err)
 	}
-	return string(data), nil
+	return textfile.Decode(data), nil
 }
 
 func atLeastOne(what string) cobra.PositionalArgs {

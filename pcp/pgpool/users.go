@@ -30,7 +30,7 @@ func ReadUsers(path string) (Users, error) {
 	if err != nil {
 		return nil, err
 	}
-	users, err := parseUsers(string(data))
+	users, err := parseUsers(textfile.Decode(data))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}

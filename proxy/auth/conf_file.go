@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"iter"
 	"os"
 	"path/filepath"
@@ -32,6 +31,8 @@ var (
 type confFiles struct {
 	read func(path string) ([]byte, error)
 	list func(dir string) (names []string, err error)
+	// ofServer is true if the files are PostgreSQL's own. They are not decoded, because the server would not decode them.
+	ofServer bool
 }
 
 // hostFiles reads from the real file system.
@@ -62,7 +63,7 @@ func readRegular(path string) ([]byte, error) {
 	} else if !st.Mode().IsRegular() {
 		return nil, fmt.Errorf("open %s: not a regular file", path)
 	}
-	return readAll(f, path)
+	return inputlimit.ReadAll(f, path, inputlimit.MaxFile)
 }
 
 // confLine holds the position of a line, and which parts of the line error messages may quote.
@@ -100,9 +101,13 @@ func (r *confReader) stop(l confLine, limit error) { r.errs.Stop(l.place(), limi
 // errorCount returns the number of errors recorded so far.
 func (r *confReader) errorCount() int { return len(r.errs.List()) }
 
-// lines tokenizes text, the contents of the named file, and calls each for every line that has fields. from
+// lines tokenizes data, the contents of the named file, and calls each for every line that has fields. from
 // is the line that includes the file.
-func (r *confReader) lines(from confLine, name, text string, each func(l confLine, fields [][]token)) {
+func (r *confReader) lines(from confLine, name string, data []byte, each func(l confLine, fields [][]token)) {
+	text := string(data)
+	if !r.files.ofServer {
+		text = textfile.Decode(data)
+	}
 	if err := r.includes.Enter(name, len(text)); err != nil {
 		r.stop(from, err)
 		return
@@ -115,6 +120,8 @@ func (r *confReader) lines(from confLine, name, text string, each func(l confLin
 		l := confLine{file: name, number: number}
 		fields, words, err := splitFields(line, maxConfWords-r.words)
 		switch r.words += words; {
+		case strings.Contains(line, "\x00"):
+			r.stop(l, textfile.ErrNUL)
 		case errors.Is(err, errTooManyWords):
 			r.stop(l, err)
 		case err != nil:
@@ -202,7 +209,7 @@ func (r *confReader) include(l confLine, directive publicText, name string) {
 		case err != nil:
 			failed(err)
 		default:
-			r.lines(l, p, string(text), r.line)
+			r.lines(l, p, text, r.line)
 		}
 	}
 }
@@ -235,7 +242,7 @@ func (r *confReader) expand(l confLine, field []token) []token {
 			r.errorf(l, "read list %s: %v", t.text, err)
 			continue
 		}
-		r.lines(l, path, string(text), func(inner confLine, fields [][]token) {
+		r.lines(l, path, text, func(inner confLine, fields [][]token) {
 			if l.quotable.all {
 				inner.quotable = quotableOf(fields)
 			}
@@ -253,18 +260,6 @@ func resolvePath(from, name string) string {
 		return name
 	}
 	return filepath.Join(filepath.Dir(from), name)
-}
-
-// readAll reads a text file of at most inputlimit.MaxFile bytes and returns it as UTF-8.
-func readAll(r io.Reader, name string) ([]byte, error) {
-	b, err := inputlimit.ReadAll(r, name, inputlimit.MaxFile)
-	if err != nil {
-		return nil, err
-	}
-	if b, err = textfile.UTF8(b); err != nil {
-		return nil, fmt.Errorf("read %s: %w", name, err)
-	}
-	return b, nil
 }
 
 // splitLines yields each logical line with its line number. A trailing backslash continues a line. As in

@@ -27,10 +27,12 @@ var serverMethods = []string{
 	"trust", "reject", "scram-sha-256", "md5", "password", "gss", "sspi", "ident", "peer", "ldap", "radius", "cert", "pam", "bsd", "oauth",
 }
 
-// ReadLines returns the rules of a pg_hba.conf and of the files that it includes, with all @ lists expanded. Unlike
+// ReadLines returns the rules of a server's pg_hba.conf and of the files that it includes, with all @ lists expanded. Unlike
 // ParseHBA, it only splits the lines, so it also accepts the rules that pgproxy does not support.
 func ReadLines(r io.Reader, name string) (all []Line, err error) {
-	err = parseLines(r, name, hostFiles, quotableOfRule, func(p *hbaParser, fields [][]token) {
+	files := hostFiles
+	files.ofServer = true
+	err = parseLines(r, name, files, quotableOfRule, func(p *hbaParser, fields [][]token) {
 		l, at := Line{Type: fields[0][0].text}, 4 // at is the index of the method
 		if l.Type == "local" {
 			at = 3

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 )
 
 // ParseHBA parses a pg_hba.conf and the files that it includes, as PostgreSQL 16 does (manual, "The
@@ -37,13 +39,13 @@ func parseHBA(r io.Reader, name string, files confFiles) (*HBA, error) {
 // parseLines calls parse for each rule in a file and the files that it includes. It returns all recorded
 // errors as one error.
 func parseLines(r io.Reader, name string, files confFiles, quotable func([][]token) quotable, parse func(p *hbaParser, fields [][]token)) error {
-	text, err := readAll(r, name)
+	text, err := inputlimit.ReadAll(r, name, inputlimit.MaxFile)
 	if err != nil {
 		return err
 	}
 	c := confReader{files: files, quotable: quotable}
 	c.each = func(l confLine, fields [][]token) { parse(&hbaParser{reader: &c, line: l}, fields) }
-	c.lines(confLine{file: name, number: 1}, name, string(text), c.line)
+	c.lines(confLine{file: name, number: 1}, name, text, c.line)
 	return c.errs.Err()
 }
 

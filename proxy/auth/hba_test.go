@@ -315,10 +315,24 @@ func TestSameNetKnowsThisHost(t *testing.T) {
 	}
 }
 
+// TestServerRulesAreNotDecoded checks that only pgproxy's own rules may have a byte order mark. PostgreSQL rejects
+// such a pg_hba.conf, so pgproxy must neither derive rules from it nor add to it.
+func TestServerRulesAreNotDecoded(t *testing.T) {
+	const rules = "# rules\nlocal all all trust\n"
+	for _, text := range []string{"\ufeff" + rules, "\xfe\xff\x00" + strings.Join(strings.Split(rules, ""), "\x00")} {
+		if _, err := ParseHBA(strings.NewReader(text), "f"); err != nil {
+			t.Errorf("ParseHBA(%q) = %v, want no error", text, err)
+		}
+		if lines, err := ReadLines(strings.NewReader(text), "f"); err == nil {
+			t.Errorf("ReadLines(%q) = %v, want an error", text, lines)
+		}
+	}
+}
+
 func FuzzHBA(f *testing.F) {
 	f.Add("local all all trust\nhost \"a b\",/^x$ @list 10.0.0.0/8 md5 clientcert=verify-ca\n", "alice", "app")
 	f.Add("hostssl replication,sameuser all 10.0.0.1 255.0.255.0 cert # c\n\\\nhost all\\\n all samenet reject", "a", "a")
-	f.Add("\x00\x02", "a", "a") // looks like the start of a UTF-16 file
+	f.Add("\x00\x02", "a", "a")
 	f.Fuzz(func(t *testing.T, text, user, database string) {
 		list := confFiles{
 			read: func(string) ([]byte, error) { return []byte("one, \"two\"\n# three\n"), nil },

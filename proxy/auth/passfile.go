@@ -54,13 +54,13 @@ func LoadPassfile(path string) (*Passfile, error) {
 // ParsePassfile parses a password file. name is used in error messages. The error lists the problems, one on
 // each line, and never quotes the file's contents.
 func ParsePassfile(r io.Reader, name string) (*Passfile, error) {
-	text, err := readAll(r, "password file "+name)
+	text, err := inputlimit.ReadAll(r, "password file "+name, inputlimit.MaxFile)
 	if err != nil {
 		return nil, err
 	}
 	p, h := new(Passfile), newHasher(0)
 	var errs inputlimit.Faults
-	for number, line := range textfile.Entries(string(text)) {
+	for number, line := range textfile.Entries(textfile.Decode(text)) {
 		if line[0] == '#' {
 			continue
 		}
@@ -90,7 +90,7 @@ func ParsePassfile(r io.Reader, name string) (*Passfile, error) {
 func parsePassEntry(line string) (passEntry, error) {
 	var e passEntry
 	if strings.IndexByte(line, 0) >= 0 {
-		return e, errors.New("NUL byte")
+		return e, textfile.ErrNUL
 	}
 	rest := line
 	for i := range e.fields {

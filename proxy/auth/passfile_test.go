@@ -66,7 +66,7 @@ func TestPassfileNamesEveryFault(t *testing.T) {
 	want := `pass:1: five fields are needed: host:port:database:user:password
 pass:4: the password is empty
 pass:5: five fields are needed: host:port:database:user:password
-pass:6: NUL byte`
+pass:6: found a NUL byte: save the file as text in UTF-8`
 	if err == nil || err.Error() != want {
 		t.Errorf("got:\n%v\nwant:\n%s", err, want)
 	}

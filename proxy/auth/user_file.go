@@ -57,14 +57,14 @@ func LoadUserFile(path string, only bool) (*UserFile, error) {
 // for a user applies. Unlike PgBouncer, which drops the rest of the file, ParseUserFile rejects a malformed
 // line.
 func ParseUserFile(r io.Reader, name string, only bool) (*UserFile, error) {
-	text, err := readAll(r, "user file "+name)
+	text, err := inputlimit.ReadAll(r, "user file "+name, inputlimit.MaxFile)
 	if err != nil {
 		return nil, err
 	}
 	f := &UserFile{users: make(map[string]*listedUser), only: only}
 	h, now := newHasher(0), time.Now()
 	var errs, warnings inputlimit.Faults
-	for number, line := range textfile.Entries(string(text)) {
+	for number, line := range textfile.Entries(textfile.Decode(text)) {
 		line = strings.TrimLeft(line, " \t\n\v\f\r")
 		if line[0] == ';' {
 			continue
@@ -101,7 +101,7 @@ func ParseUserFile(r io.Reader, name string, only bool) (*UserFile, error) {
 // truncates the name that a client sends.
 func parseUserLine(line string) (user, password string, err error) {
 	if strings.IndexByte(line, 0) >= 0 {
-		return "", "", errors.New("NUL byte")
+		return "", "", textfile.ErrNUL
 	}
 	if line[0] != '"' {
 		return "", "", errors.New(`the line must have the form "user" "password", or begin with a semicolon if it is a comment`)

@@ -24,7 +24,7 @@ func TestParseUserFile(t *testing.T) {
 		"\n# hunter2":                          `f:2: the line must have the form "user" "password", or begin with a semicolon if it is a comment`,
 		`"a" hunter2`:                          `f:1: a password in double quotes must follow the user name; write "" for none`,
 		"\"a hunter2\n\"b\" \"hunter2\"\"":     "f:1: the user name has no closing double quote\nf:2: the password has no closing double quote",
-		"\"a\" \"hunter2\x00\"":                "f:1: NUL byte",
+		"\"a\" \"hunter2\x00\"":                "f:1: found a NUL byte: save the file as text in UTF-8",
 	} {
 		var got string
 		switch f, err := ParseUserFile(strings.NewReader(text), "f", false); {

@@ -6,8 +6,12 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
+
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // maxSecret is the maximum size of a secret file, in bytes.
@@ -25,14 +29,14 @@ func Read(path string) (string, error) {
 
 // Parse reads a one-line secret from r and removes trailing line breaks. path is used only in error messages.
 func Parse(r io.Reader, path string) (string, error) {
-	data, err := io.ReadAll(io.LimitReader(r, maxSecret+1))
+	data, err := readAll(r, path)
 	if err != nil {
-		return "", fmt.Errorf("read secret file: %w", err)
+		return "", err
 	}
-	if len(data) > maxSecret {
-		return "", fmt.Errorf("secret file %s is longer than %d bytes", path, maxSecret)
+	secret := strings.TrimRight(textfile.Decode(data), "\r\n")
+	if strings.Contains(secret, "\x00") {
+		return "", fmt.Errorf("secret file %s: %w", path, textfile.ErrNUL)
 	}
-	secret := strings.TrimRight(string(data), "\r\n")
 	if secret == "" {
 		return "", fmt.Errorf("secret file %s is empty", path)
 	}
@@ -42,8 +46,30 @@ func Parse(r io.Reader, path string) (string, error) {
 	return secret, nil
 }
 
-// ReadKeys is like Read, but accepts a second secret on a second line. Files have two secrets during a
-// rotation.
+func readAll(r io.Reader, path string) ([]byte, error) {
+	data, err := io.ReadAll(io.LimitReader(r, maxSecret+1))
+	if err != nil {
+		return nil, fmt.Errorf("read secret file: %w", err)
+	}
+	if len(data) > maxSecret {
+		return nil, fmt.Errorf("secret file %s is longer than %d bytes", path, maxSecret)
+	}
+	return data, nil
+}
+
+// ReadKey is like ReadKeys for a file that must have one key.
+func ReadKey(path string) (string, error) {
+	keys, err := ReadKeys(path)
+	if err != nil {
+		return "", err
+	}
+	if TwoKeys(keys) {
+		return "", fmt.Errorf("secret file %s has more than one line", path)
+	}
+	return keys[0], nil
+}
+
+// ReadKeys opens a secret file with Open and reads it with ParseKeys.
 func ReadKeys(path string) ([]string, error) {
 	f, err := Open(path)
 	if err != nil {
@@ -53,25 +79,59 @@ func ReadKeys(path string) ([]string, error) {
 	return ParseKeys(f, path)
 }
 
-// ParseKeys reads one or two secrets from r, one per line.
+// ParseKeys reads a key from pgproxy keygen, or two during a rotation, one per line. The caller authenticates with
+// the first key of the result, and accepts all.
+//
+// White space around a key and a byte order mark are ignored, with one exception. Release 1.5.0 accepts a file if any
+// line is a key as it stands, and then uses the first line as it stands, so ParseKeys does too. Another member may
+// therefore use either spelling of a key, and the result has both.
 func ParseKeys(r io.Reader, path string) ([]string, error) {
-	data, err := io.ReadAll(io.LimitReader(r, maxSecret+1))
+	data, err := readAll(r, path)
 	if err != nil {
-		return nil, fmt.Errorf("read secret file: %w", err)
+		return nil, err
 	}
-	if len(data) > maxSecret {
-		return nil, fmt.Errorf("secret file %s is longer than %d bytes", path, maxSecret)
+	keys, others := keyLines(string(data)), keyLines(textfile.Decode(data))
+	for i := range others {
+		others[i] = Trim(others[i])
 	}
-	first, second, two := strings.Cut(strings.TrimSuffix(string(data), "\n"), "\n")
-	secret, err := Parse(strings.NewReader(first), path)
-	if err != nil || !two {
-		return []string{secret}, err
+	if !slices.ContainsFunc(keys, identity.Strong) && slices.ContainsFunc(others, identity.Strong) {
+		keys, others = others, keys
 	}
-	other, err := Parse(strings.NewReader(second), path)
-	if err != nil {
-		return nil, fmt.Errorf("second line: %w", err)
+	switch {
+	case len(keys) == 0:
+		return nil, fmt.Errorf("secret file %s is empty", path)
+	case keys[0] == "":
+		return nil, fmt.Errorf("secret file %s begins with an empty line", path)
+	case len(keys) > 2:
+		return nil, fmt.Errorf("secret file %s has more than two lines", path)
+	case !slices.ContainsFunc(keys, identity.Strong) && strings.Contains(textfile.Decode(data), "\x00"):
+		return nil, fmt.Errorf("secret file %s: %w", path, textfile.ErrNUL)
 	}
-	return []string{secret, other}, nil
+	for _, key := range others {
+		if identity.Strong(Trim(key)) && !slices.Contains(keys, key) {
+			keys = append(keys, key)
+		}
+	}
+	return keys, nil
+}
+
+// keyLines returns the lines of text, without their line ends and without the blank lines at the end.
+func keyLines(text string) (lines []string) {
+	for line := range strings.Lines(text) {
+		lines = append(lines, strings.TrimRight(line, "\r\n"))
+	}
+	for len(lines) > 0 && strings.TrimSpace(lines[len(lines)-1]) == "" {
+		lines = lines[:len(lines)-1]
+	}
+	return lines
+}
+
+// Trim returns a key without the white space around it, and without a byte order mark.
+func Trim(key string) string { return strings.TrimSpace(strings.TrimPrefix(key, "\ufeff")) }
+
+// TwoKeys reports whether a result of ParseKeys has two keys, and not only two spellings of one.
+func TwoKeys(keys []string) bool {
+	return slices.ContainsFunc(keys, func(key string) bool { return Trim(key) != Trim(keys[0]) })
 }
 
 // Open opens a secret file. It must be a regular file that only its owner can access, except that a file

@@ -33,6 +33,9 @@ func TestRead(t *testing.T) {
 		{name: "no newline", content: "s3cret", want: "s3cret"},
 		{name: "crlf", content: "s3cret\r\n", want: "s3cret"},
 		{name: "spaces stay", content: " s3 cret \n", want: " s3 cret "},
+		{name: "Latin-1 after a mark", content: "\ufeffgr\xf6\xdfe\n", want: "gr\xf6\xdfe"},
+		{name: "UTF-16", content: "\xff\xfea\x00\xf6\x00\r\x00\n\x00", want: "aö"},
+		{name: "UTF-16 without a mark", content: "a\x00b\x00", err: "secret file FILE: found a NUL byte: save the file as text in UTF-8"},
 		{name: "empty", content: "", err: "secret file FILE is empty"},
 		{name: "only a newline", content: "\n", err: "secret file FILE is empty"},
 		{name: "two lines", content: "a\nb\n", err: "secret file FILE has more than one line"},
@@ -64,7 +67,7 @@ func TestReadKeys(t *testing.T) {
 		"new\r\nold":    "new|old",
 		"":              "error",
 		"\nold\n":       "error",
-		"new\n\n":       "error",
+		"new\n\n":       "new",
 		"new\nold\nx\n": "error",
 	} {
 		keys, err := ReadKeys(writeSecret(t, content, 0o600))
@@ -75,6 +78,38 @@ func TestReadKeys(t *testing.T) {
 		if got != want {
 			t.Errorf("%q: got %s (%v), want %s", content, got, err, want)
 		}
+	}
+}
+
+func TestSpellingsOfKeys(t *testing.T) {
+	expand := strings.NewReplacer("K", strings.Repeat("k", 43)+"=", "S", strings.Repeat("s", 43)+"=").Replace
+	inUTF16 := "\xff\xfe" + strings.Join(strings.Split(expand("K \r\n"), ""), "\x00") + "\x00"
+	for content, want := range map[string]string{
+		"K\n":          "K",
+		"K \n":         "K|K ",
+		"K\n \n\n":     "K",
+		"\tK\u00a0":    "K|\tK\u00a0",
+		"\ufeffK\r\n":  "K|\ufeffK",
+		inUTF16:        "K",
+		"K \nS \n":     "K|S|K |S ",
+		"pass phrase ": "pass phrase ",
+		// Release 1.5.0 accepts these files, and its members use the first line as it stands.
+		"S\nK \n":           "S|K |K",
+		"K \nS\n":           "K |S|K",
+		"\ufeffK\nS\n":      "\ufeffK|S|K",
+		"phrase \nS\n":      "phrase |S",
+		"\xff\xfe\x00\nS\n": "\xff\xfe\x00|S",
+	} {
+		keys, err := ParseKeys(strings.NewReader(expand(content)), "f")
+		if got := strings.Join(keys, "|"); got != expand(want) || err != nil {
+			t.Errorf("ParseKeys(%q) = %q, %v; want %q", content, got, err, want)
+		}
+	}
+	if key, err := ReadKey(writeSecret(t, expand("K \n"), 0o600)); key != expand("K") || err != nil {
+		t.Errorf("ReadKey with a trailing space = %q, %v; want the key without it", key, err)
+	}
+	if _, err := ReadKey(writeSecret(t, expand("K\nS\n"), 0o600)); err == nil {
+		t.Error("ReadKey accepts two keys, want an error")
 	}
 }
 

@@ -2,40 +2,25 @@
 package textfile
 
 import (
-	"bytes"
 	"errors"
 	"iter"
 	"strings"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
-// ErrUTF16 is returned for a file in UTF-16. Its text explains how to convert the file; the caller adds the
-// file name.
-var ErrUTF16 = errors.New(`the file is in UTF-16 (Notepad calls it "Unicode"): save it as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8`)
+// ErrNUL is the error with which a parser rejects a NUL byte. The parser must not quote such a text, because it
+// cannot recognize the secrets in it. The caller adds the file name.
+var ErrNUL = errors.New("found a NUL byte: save the file as text in UTF-8")
 
-// ErrBinary is returned for a file that is not text. The caller adds the file name.
-var ErrBinary = errors.New("the file is not text: it may be encrypted or compressed")
-
-// UTF8 returns data without the UTF-8 byte order mark that some editors add. It returns ErrUTF16 if data
-// appears to be UTF-16, and ErrBinary if only its first character does.
-func UTF8(data []byte) ([]byte, error) {
-	if bytes.HasPrefix(data, []byte{0xFF, 0xFE}) || bytes.HasPrefix(data, []byte{0xFE, 0xFF}) {
-		return nil, ErrUTF16
-	}
-	// UTF-16 without a byte order mark is recognizable because an ASCII character has one zero byte.
-	if len(data) < 2 || (data[0] == 0) == (data[1] == 0) {
-		return bytes.TrimPrefix(data, []byte("\ufeff")), nil
-	}
-	// The keys and punctuation of a text are ASCII, whatever the language of its comments.
-	ascii := 0
-	for i := bytes.IndexByte(data, 0); i < len(data); i += 2 {
-		if data[i] == 0 {
-			ascii++
-		}
-	}
-	if characters := len(data) / 2; ascii*3 <= characters {
-		return nil, ErrBinary
-	}
-	return nil, ErrUTF16
+// Decode returns the text of a file without its byte order mark, and converts it to UTF-8 if the mark is that of
+// UTF-16. All other bytes stay as they are, even invalid UTF-8, because they may belong to a password.
+//
+// Do not decode a file of the server. PostgreSQL ignores no mark, and would read another text.
+func Decode(data []byte) string {
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), data) // Invalid UTF-16 becomes U+FFFD.
+	return string(text)
 }
 
 // Entries yields the lines of a password list with their numbers, and skips those that contain only white space.

@@ -14,6 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/host/certfile"
 	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/host/secretfile"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
@@ -65,14 +66,14 @@ func warnOfUnusedClusters(f *configs.File) {
 	}
 }
 
-// readConfigText reads a configuration file. If the file is too long, it returns the beginning without an
+// readConfigText decodes a configuration file. If the file is too long, it returns the beginning without an
 // error, so that configs.Parse reports the limit.
 func readConfigText(path string) ([]byte, error) {
 	data, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
 	if errors.Is(err, inputlimit.ErrTooLong) {
-		err = nil
+		return data, nil
 	}
-	return data, err
+	return []byte(textfile.Decode(data)), err
 }
 
 // checkFiles reads the files that the configuration refers to, and adds their errors and warnings to f. It
@@ -84,7 +85,7 @@ func checkFiles(f *configs.File, older bool) {
 		if file == "" {
 			return
 		}
-		password, err := readPassword(file)
+		password, err := secretfile.Read(file)
 		if err != nil {
 			f.AddFault(path, "%v", err)
 		} else if strings.TrimSpace(password) != password {
@@ -120,8 +121,11 @@ func checkFiles(f *configs.File, older bool) {
 	}
 	if c.Watchdog != nil && c.Watchdog.SecretFile != "" {
 		keys, err := readMemberKeys(c.Watchdog.SecretFile)
-		if checkSecret("watchdog.secret_file", err); len(keys) > 1 {
+		if checkSecret("watchdog.secret_file", err); secretfile.TwoKeys(keys) {
 			f.AddWarning("watchdog.secret_file", "contains two secrets, and both are accepted; remove the old one when all members use the new one")
+			if secretfile.Trim(keys[0]) != keys[0] {
+				f.AddWarning("watchdog.secret_file", "the first line has white space or a byte order mark, which is part of the secret while there is a second line; remove it unless all members have it")
+			}
 		}
 	}
 	if c.Agent != nil {

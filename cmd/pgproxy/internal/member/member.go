@@ -21,6 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/host/certfile"
+	"github.com/pgproxy/pgproxy/internal/host/secretfile"
 	"github.com/pgproxy/pgproxy/internal/joining/identity"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
@@ -198,7 +199,7 @@ func readSecret(key, file string) (string, error) {
 	if file == "" {
 		return "", nil
 	}
-	password, err := readPassword(file)
+	password, err := secretfile.Read(file)
 	if err != nil {
 		return "", fmt.Errorf("read %s: %w", key, err)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/host/secretfile"
 	"github.com/pgproxy/pgproxy/internal/network/hostnames"
 )
 
@@ -66,7 +67,7 @@ func digestPasswords(c *configs.Config) map[string][sha256.Size]byte {
 		files = append(files, c.Agent.Replication.PasswordFile)
 	}
 	for _, file := range files {
-		if password, err := readPassword(file); err == nil {
+		if password, err := secretfile.Read(file); err == nil {
 			digests[file] = sha256.Sum256([]byte(password))
 		}
 	}

@@ -1,23 +1,20 @@
 package member
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/host/secretfile"
 	"github.com/pgproxy/pgproxy/internal/joining/identity"
-	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // secrets holds the contents of the configuration's secret files, except the monitor password, which package
 // proxy keeps.
 type secrets struct {
 	// members holds the secrets from watchdog.secret_file, or nil without a watchdog. This member
-	// authenticates with the first one, and also accepts the second.
+	// authenticates with the first one, and also accepts the others.
 	members     []string
 	token       string
 	replication string
@@ -45,24 +42,6 @@ func readSecrets(c *configs.Config) (s secrets, err error) {
 	return s, err
 }
 
-// readPassword reads a password file. Passwords are typed in editors, so it handles a byte order mark. The
-// members' shared secret, in contrast, is read as raw bytes.
-func readPassword(path string) (string, error) {
-	f, err := secretfile.Open(path)
-	if err != nil {
-		return "", err
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, 1<<20))
-	if err == nil {
-		data, err = textfile.UTF8(data)
-	}
-	if err != nil {
-		return "", fmt.Errorf("read secret file %s: %w", path, err)
-	}
-	return secretfile.Parse(bytes.NewReader(data), path)
-}
-
 // readMemberKeys reads the one or two secrets in watchdog.secret_file. It returns them even if the error is
 // errWeakSecret. A weak secret is accepted if the file also has a strong one, so that it can be rotated.
 func readMemberKeys(file string) ([]string, error) {
@@ -82,7 +61,7 @@ func readToken(file string) (string, error) {
 	if file == "" {
 		return "", nil
 	}
-	token, err := secretfile.Read(file)
+	token, err := secretfile.ReadKey(file)
 	if err == nil {
 		err = checkKeys(file, token)
 	}
