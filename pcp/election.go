@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // electionPoll is the time between two checks of a command that waits for an election.
@@ -20,10 +21,7 @@ func outlastElection(ctx context.Context, wait time.Duration, try func() bool) e
 		if last := time.Now().After(late); try() || last {
 			break
 		}
-		select {
-		case <-time.After(electionPoll):
-		case <-ctx.Done():
-		}
+		sleep.For(ctx, electionPoll)
 	}
 	return ctx.Err()
 }

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // Reloaded is the result of reloading the configuration file.
@@ -101,10 +103,7 @@ func (s *Server) describePendingBackends(ctx context.Context, done Reloaded) str
 		if len(other) == 0 {
 			return done.Differs + ": all members have accepted this change"
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(publishWait / 20):
-		}
+		sleep.For(ctx, publishWait/20)
 		other, err = s.membersWithout(ctx, done.Config)
 	}
 	if err != nil || len(other) == 0 {

@@ -22,6 +22,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // These constants limit the resources that a client can use.
@@ -322,10 +323,7 @@ func (s *Server) listen(ctx context.Context, network string, open func(context.C
 			last = err.Error()
 			s.log.Error("operator API listener failed, retrying", "network", network, "error", err)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(reopenDelay):
-		}
+		sleep.For(ctx, reopenDelay)
 	}
 }
 

@@ -281,10 +281,8 @@ func (w *Watchdog) Transfer(ctx context.Context) error {
 		}
 		// Wait and retry the transfer. The other members may have been busy, or the last attempt may still be
 		// finishing.
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, w.timers.Heartbeat()/4) {
 			return fmt.Errorf("transfer leadership: %w", err)
-		case <-time.After(w.timers.Heartbeat() / 4):
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 	"github.com/pgproxy/pgproxy/watchdog/takeover"
 )
@@ -215,10 +216,7 @@ func (w *Watchdog) watchIdentities(ctx context.Context) {
 			wait = discoverInterval
 			w.considerVoting(n, answers, booted, time.Since(began))
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(wait):
-		}
+		sleep.For(ctx, wait)
 	}
 }
 

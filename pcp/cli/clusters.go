@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -61,7 +62,7 @@ func queryClusters[T any](ctx context.Context, c *console, query func(*pcp.Clien
 			answer, err = fetch(ctx, c, query)
 			items = append(items, withCluster(name, answer)...)
 		} else {
-			if err := c.print(strings.Repeat("\n", min(i, 1)) + "cluster " + printable(name) + "\n"); err != nil {
+			if err := c.print(strings.Repeat("\n", min(i, 1)) + "cluster " + cleantext.Name(name) + "\n"); err != nil {
 				return err
 			}
 			err = runQuery(ctx, c, query, show)
@@ -131,7 +132,7 @@ func (o overview) text(v view) string {
 	}
 	var lines, details strings.Builder
 	for _, c := range o.Clusters {
-		name := printable(c.Cluster) + ":"
+		name := cleantext.Name(c.Cluster) + ":"
 		fmt.Fprintf(&lines, "%-*s %s\n", width, name, c.Summary(v.now))
 		for line := range strings.Lines(c.details()) {
 			details.WriteString(name + " " + line)
@@ -163,20 +164,20 @@ func (s clusterStatus) Summary(now time.Time) string {
 	switch {
 	case s.CutOff != nil:
 		condition, _ := s.CutOff.Describe()
-		return printable(condition)
+		return cleantext.Name(condition)
 	case s.Watchdog.NoBackends:
 		parts := append([]string{"leader " + cmp.Or(s.Watchdog.Leader, "unknown")}, s.virtualIPs()...)
-		return printable(strings.Join(parts, "; "))
+		return cleantext.Name(strings.Join(parts, "; "))
 	}
 	line, _ := firstLine(s, view{now: now})
-	return printable(line)
+	return cleantext.Name(line)
 }
 
 // details returns the lines that explain the summary of a cluster in the overview.
 func (s clusterStatus) details() string {
 	if s.CutOff != nil {
 		_, explanation := s.CutOff.Describe()
-		return printable(explanation) + "\n"
+		return cleantext.Name(explanation) + "\n"
 	}
 	return problemLines(s)
 }
@@ -186,7 +187,7 @@ func (s clusterStatus) details() string {
 func membersText(s clusterStatus, v view) string {
 	switch {
 	case s.CutOff != nil && (s.CutOff.New || s.CutOff.Fault != ""):
-		return printable(s.CutOff.Error()) + "\n"
+		return cleantext.Name(s.CutOff.Error()) + "\n"
 	case s.CutOff != nil:
 		return s.Summary(v.now) + ": it cannot hold a virtual IP\n"
 	case len(s.Watchdog.Members) < 2 && len(s.virtualIPs()) == 0:

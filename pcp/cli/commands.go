@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -175,7 +176,7 @@ primary.`,
 		Args: exactArgs("NAME"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			if err := c.prompt.confirm(func() string {
-				return printable(fmt.Sprintf("Permanently remove member %s? The majority will be counted among the remaining members.", args[0]))
+				return cleantext.Name(fmt.Sprintf("Permanently remove member %s? The majority will be counted among the remaining members.", args[0]))
 			}); err != nil {
 				return "", err
 			}
@@ -342,13 +343,13 @@ func (c *console) confirmPromotion(ctx context.Context, client *pcp.Client, node
 		if o.HostOff {
 			question = " the primary with the old major version, and discard every commit since the upgrade?"
 		}
-		return c.prompt.confirm(func() string { return changeLines(ctx, client, node) + printable("Make "+node+question) })
+		return c.prompt.confirm(func() string { return changeLines(ctx, client, node) + cleantext.Name("Make "+node+question) })
 	}
 	pause, err := client.PrepareSwitchoverWith(ctx, node, o, c.printEvent)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(c.prompt.out, printable(pause))
+	fmt.Fprintln(c.prompt.out, cleantext.Name(pause))
 	return c.prompt.confirm(func() string { return promotePrompt(ctx, client, node, o.Wait > 0) })
 }
 
@@ -452,7 +453,7 @@ func runningLines(running []pcp.Session) string {
 			took = max(took, *s.StateSeconds)
 		}
 		line := fmt.Sprintf("%s %s@%s %s %s %s %s", s.Name(), s.User, s.Database, s.Application, s.Client, seconds(took), s.Statement)
-		text += "  " + printable(strings.Join(strings.Fields(line), " ")) + "\n"
+		text += "  " + cleantext.Name(strings.Join(strings.Fields(line), " ")) + "\n"
 	}
 	return text
 }

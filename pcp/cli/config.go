@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -68,7 +69,7 @@ func diffTable(diff pcp.ConfigDiff, v view) string {
 	members = slices.Compact(slices.Sorted(slices.Values(members)))
 	columns := []column{{name: "KEY"}}
 	for _, member := range members {
-		columns = append(columns, column{name: printable(member), minWidth: 12})
+		columns = append(columns, column{name: cleantext.Name(member), minWidth: 12})
 	}
 	var rows [][]string
 	var footer strings.Builder
@@ -81,13 +82,13 @@ func diffTable(diff pcp.ConfigDiff, v view) string {
 			}
 			row = append(row, orDash(value))
 			for _, rule := range d.Rules[member] {
-				footer.WriteString(printable(fmt.Sprintf("%s on %s has: %s", d.Key, member, rule)) + "\n")
+				footer.WriteString(cleantext.Name(fmt.Sprintf("%s on %s has: %s", d.Key, member, rule)) + "\n")
 			}
 		}
 		rows = append(rows, row)
 	}
 	for _, member := range slices.Sorted(maps.Keys(diff.Unknown)) {
-		footer.WriteString(printable(member+" was not fully compared: "+diff.Unknown[member]) + "\n")
+		footer.WriteString(cleantext.Name(member+" was not fully compared: "+diff.Unknown[member]) + "\n")
 	}
 	text := "no differences\n"
 	if len(rows) > 0 {

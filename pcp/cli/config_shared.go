@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/internal/text/textfile"
 	"github.com/pgproxy/pgproxy/pcp"
 )
@@ -64,7 +65,7 @@ func sharedTable(shared pcp.SharedConfig, v view) string {
 		if lines := strings.Split(strings.TrimSuffix(value.Value, "\n"), "\n"); strings.HasSuffix(value.Value, "\n") {
 			footer += "\n" + value.Key + ":\n"
 			for _, line := range lines {
-				footer += "  " + printable(strings.Join(strings.Fields(line), " ")) + "\n"
+				footer += "  " + cleantext.Name(strings.Join(strings.Fields(line), " ")) + "\n"
 			}
 			value.Value = "(see below)"
 		}
@@ -74,7 +75,7 @@ func sharedTable(shared pcp.SharedConfig, v view) string {
 	if len(rows) > 0 {
 		text = v.table([]column{{name: "KEY"}, {name: "VALUE", minWidth: 20}, {name: "NOTES"}}, rows)
 	}
-	return printable(strings.Join(append([]string{fmt.Sprint("revision ", shared.Revision)}, shared.Notes()...), "; ")) + "\n\n" + text + footer
+	return cleantext.Name(strings.Join(append([]string{fmt.Sprint("revision ", shared.Revision)}, shared.Notes()...), "; ")) + "\n\n" + text + footer
 }
 
 func (c *console) configSetCommand() *cobra.Command {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -70,7 +71,7 @@ func recoverPrompt(ctx context.Context, client *pcp.Client, node string, o pcp.R
 	if effects == "" {
 		return ""
 	}
-	return printable(effects + " Replace its data with " + source + "?")
+	return cleantext.Name(effects + " Replace its data with " + source + "?")
 }
 
 // describeRebuild says what a rebuild of node deletes and risks, and where the new data comes from. It returns "" if
@@ -140,7 +141,7 @@ func adoptPrompt(ctx context.Context, client *pcp.Client, node string) string {
 			others = append(others, n.Name)
 		}
 	}
-	return printable(fmt.Sprintf("If pgproxy manages the servers, it will rebuild %s and delete the old data there, so that no standby is left until a rebuild is complete. "+
+	return cleantext.Name(fmt.Sprintf("If pgproxy manages the servers, it will rebuild %s and delete the old data there, so that no standby is left until a rebuild is complete. "+
 		"Use the data of %s for the whole cluster?", cmp.Or(strings.Join(others, " and "), "all others"), node))
 }
 
@@ -158,14 +159,14 @@ func promotePrompt(ctx context.Context, client *pcp.Client, node string, waits b
 	if len(long) > 0 && !waits {
 		text += "These transactions will be aborted unless they finish in time (use --wait 5m to wait for them):\n" + runningLines(long)
 	}
-	return text + printable(fmt.Sprintf("Make %s the primary instead of %s?", node, primary))
+	return text + cleantext.Name(fmt.Sprintf("Make %s the primary instead of %s?", node, primary))
 }
 
 // changeLines returns a line for each change that clients would see if node became the primary.
 func changeLines(ctx context.Context, client *pcp.Client, node string) (text string) {
 	changes, _ := client.PlanPromote(ctx, node) // the command itself says so if it cannot compare the servers
 	for _, change := range changes {
-		text += printable(node+": "+change) + "\n"
+		text += cleantext.Name(node+": "+change) + "\n"
 	}
 	return text
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -129,7 +130,7 @@ func (c *console) print(text string) error {
 
 // note writes a warning about the result to standard error.
 func (c *console) note(text string) {
-	fmt.Fprintf(c.notes, "%s: %s\n", c.program, printable(text))
+	fmt.Fprintf(c.notes, "%s: %s\n", c.program, cleantext.Name(text))
 }
 
 // view returns the table layout for standard output. Tables are shortened only on a terminal, and never below
@@ -161,7 +162,7 @@ func (c *console) printResult(sentence string) error {
 			pcp.Effect
 		}{sentence, c.effect}, "")
 	}
-	return c.print(printable(sentence) + "\n")
+	return c.print(cleantext.Name(sentence) + "\n")
 }
 
 // outputFile returns standard output if it is an *os.File, or nil.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -163,7 +164,7 @@ func eventLine(e pcp.Event) string {
 	if subject != "" {
 		subject += ": "
 	}
-	return e.At.Local().Format("2006-01-02 15:04:05.000") + zone(e.At) + "  " + printable(subject+pcp.Brief(e.Text)) + "\n"
+	return e.At.Local().Format("2006-01-02 15:04:05.000") + zone(e.At) + "  " + cleantext.Name(subject+pcp.Brief(e.Text)) + "\n"
 }
 
 func eventLines(events []pcp.Event, _ view) string {
@@ -229,7 +230,7 @@ func historyTable(changes []pcp.Change, v view) string {
 	for i, c := range changes {
 		lost, pause := "unknown", "unknown"
 		if c.From != "" && c.Unknown != "" {
-			notes += fmt.Sprintf("data loss for the change at %s is unknown: %s\n", timestamp(c.At), printable(c.Unknown))
+			notes += fmt.Sprintf("data loss for the change at %s is unknown: %s\n", timestamp(c.At), cleantext.Name(c.Unknown))
 		}
 		if c.EmptiedUnlogged {
 			notes += fmt.Sprintf("the change at %s has emptied all unlogged tables\n", timestamp(c.At))

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -28,7 +29,7 @@ func (s clusterStatus) Problems() (problems, notes []Problem) {
 	lines := func(all []statusProblem) []Problem {
 		lines := []Problem{}
 		for _, t := range all {
-			p := Problem{Kind: t.Kind, Text: printable(t.String()), Fact: printable(t.fact()), Node: t.Node}
+			p := Problem{Kind: t.Kind, Text: cleantext.Name(t.String()), Fact: cleantext.Name(t.fact()), Node: t.Node}
 			if !t.since.IsZero() {
 				p.Since = &t.since
 			}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	buildversion "github.com/pgproxy/pgproxy/internal/version"
 )
 
@@ -70,7 +71,7 @@ func reportError(program string, err error, stderr io.Writer) int {
 		return exitOK
 	}
 	if _, said := errors.AsType[printedError](err); !said {
-		fmt.Fprintf(stderr, "%s: %s\n", program, printable(strings.Join(strings.Fields(err.Error()), " ")))
+		fmt.Fprintf(stderr, "%s: %s\n", program, cleantext.Name(strings.Join(strings.Fields(err.Error()), " ")))
 	}
 	if _, unknown := errors.AsType[unknownStatusError](err); unknown {
 		return exitUnknown

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -69,8 +70,8 @@ func (b *progressBar) line(p pcp.Progress, width int) string {
 	if p.Progress != nil {
 		const cells = 30
 		full := int(math.Round(cells * min(max(*p.Progress, 0), 1)))
-		text = fmt.Sprintf("%s: %s [%s%s] %4s  %s", printable(b.node), printable(p.Task),
-			strings.Repeat("#", full), strings.Repeat(".", cells-full), percent(*p.Progress), printable(p.Detail))
+		text = fmt.Sprintf("%s: %s [%s%s] %4s  %s", cleantext.Name(b.node), cleantext.Name(p.Task),
+			strings.Repeat("#", full), strings.Repeat(".", cells-full), percent(*p.Progress), cleantext.Name(p.Detail))
 	}
 	text = strings.TrimSpace(text)
 	if utf8.RuneCountInString(text) > width {
@@ -87,7 +88,7 @@ func plainProgress(node string, p pcp.Progress) string {
 			parts = append(parts, part)
 		}
 	}
-	return printable(strings.Join(parts, " "))
+	return cleantext.Name(strings.Join(parts, " "))
 }
 
 // NewProgressBar returns the progress bar of pgproxy recover for other commands. Pass show to pcp.Client.Recover,

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -109,10 +110,10 @@ func (c *console) printRestartPlan(plan pcp.RestartPlan) error {
 	}
 	text := ""
 	for _, note := range plan.Notes {
-		text += printable(note) + "\n"
+		text += cleantext.Name(note) + "\n"
 	}
 	for i, step := range plan.Steps {
-		text += fmt.Sprintf("  %d. %s\n", i+1, printable(step.String()))
+		text += fmt.Sprintf("  %d. %s\n", i+1, cleantext.Name(step.String()))
 	}
 	return c.print(text)
 }

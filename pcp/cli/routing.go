@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/internal/routing"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -40,10 +41,10 @@ func routingText(all []pcp.Routing, v view) string {
 	}
 	var parts []string
 	for _, d := range all {
-		head := fmt.Sprintf("Database %s: no reads\n", printable(d.Name))
+		head := fmt.Sprintf("Database %s: no reads\n", cleantext.Name(d.Name))
 		if d.Reads > 0 {
 			head = fmt.Sprintf("Database %s: %s of %d reads ran on standbys, %s were prepared\n",
-				printable(d.Name), share(d.OnStandbys, d.Reads), d.Reads, share(d.Prepared, d.Reads))
+				cleantext.Name(d.Name), share(d.OnStandbys, d.Reads), d.Reads, share(d.Prepared, d.Reads))
 		}
 		for _, p := range d.Pins {
 			head += v.wrap(fmt.Sprintf("%d of %d sessions are pinned (%s) until %s.", p.Sessions, d.Sessions, p.Reason, p.End))
@@ -91,7 +92,7 @@ func share(part, whole uint64) string {
 // wrap breaks a paragraph into lines that fit v.width, and indents all but the first.
 func (v view) wrap(text string) string {
 	done, line := "", ""
-	for word := range strings.FieldsSeq(printable(text)) {
+	for word := range strings.FieldsSeq(cleantext.Name(text)) {
 		switch {
 		case line == "":
 			line = word

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -298,7 +299,7 @@ func headline(s clusterStatus, v view) string {
 		}
 	}
 	for i := range lines {
-		lines[i] = printable(lines[i])
+		lines[i] = cleantext.Name(lines[i])
 	}
 	return strings.Join(lines, "\n")
 }
@@ -443,7 +444,7 @@ func statusText(s clusterStatus, v view) string {
 	}
 	text := headline(s, v)
 	if advice := s.Advice(); advice != "" {
-		text += "\nWhat to do: " + printable(advice)
+		text += "\nWhat to do: " + cleantext.Name(advice)
 	}
 	text += "\n\n" + nodesTable(nodes, v) + outlookLines(s, v)
 	if len(s.Trouble)+len(s.Notes)+len(s.Watchdog.Hints) > 0 {
@@ -455,12 +456,12 @@ func statusText(s clusterStatus, v view) string {
 // outlookLines says whether a failover would work now, and what the loss of each site would cost.
 func outlookLines(status clusterStatus, v view) (text string) {
 	if c := status.FailoverCheck; c != nil {
-		if text = "\n" + printable(c.Text); c.Checked != nil {
+		if text = "\n" + cleantext.Name(c.Text); c.Checked != nil {
 			text += " (" + basisOf(c, v.now) + ")"
 		}
 	}
 	for _, s := range status.Sites {
-		text += "\n" + printable(fmt.Sprintf("The loss of %s (%s) would cost %s", s.Name, strings.Join(s.Members, ", "), s.Text))
+		text += "\n" + cleantext.Name(fmt.Sprintf("The loss of %s (%s) would cost %s", s.Name, strings.Join(s.Members, ", "), s.Text))
 	}
 	if text == "" {
 		return ""
@@ -483,13 +484,13 @@ func basisOf(c *pcp.FailoverCheck, now time.Time) string {
 func problemLines(s clusterStatus) string {
 	text := ""
 	for _, t := range s.Trouble {
-		text += printable(t.String()) + "\n"
+		text += cleantext.Name(t.String()) + "\n"
 	}
 	for _, t := range s.Notes {
-		text += "note: " + printable(t.String()) + "\n"
+		text += "note: " + cleantext.Name(t.String()) + "\n"
 	}
 	for _, hint := range s.Watchdog.Hints {
-		text += "hint: " + printable(hint) + "\n"
+		text += "hint: " + cleantext.Name(hint) + "\n"
 	}
 	return text
 }

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // waitInterval is the time between two queries of status --wait.
@@ -18,10 +20,8 @@ func (c *console) awaitReport(ctx context.Context, wait time.Duration) (report, 
 		if err == nil && s.missing() == nil || !time.Now().Before(deadline) {
 			return s, err
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, min(waitInterval, time.Until(deadline))) {
 			return nil, errors.New("interrupted")
-		case <-time.After(min(waitInterval, time.Until(deadline))):
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -77,7 +78,7 @@ func (v view) fitColumns(columns []column, rows [][]string) ([]column, [][]strin
 	for i, c := range columns {
 		widths[i] = len(c.name)
 		for _, row := range rows {
-			row[i] = printable(row[i])
+			row[i] = cleantext.Name(row[i])
 			widths[i] = max(widths[i], utf8.RuneCountInString(row[i]))
 		}
 		if least[i] = widths[i]; c.cutAtEnd {
@@ -126,17 +127,6 @@ func cutEnd(s string, width int) string {
 		return string(r[:width-1]) + "…"
 	}
 	return s
-}
-
-// printable replaces unprintable characters with '?', so that text from a peer cannot move the cursor or
-// start a new line.
-func printable(s string) string {
-	return strings.Map(func(r rune) rune {
-		if !strconv.IsPrint(r) {
-			return '?'
-		}
-		return r
-	}, s)
 }
 
 func nodesTable(nodes []pcp.Node, v view) string {
@@ -197,7 +187,7 @@ func syncState(n pcp.Node, v view) string {
 func watchdogTable(w pcp.Watchdog, v view) string {
 	leader := "no leader"
 	if w.Leader != "" {
-		leader = "leader " + printable(w.Leader)
+		leader = "leader " + cleantext.Name(w.Leader)
 	}
 	failover := "OFF"
 	if w.Failover {
@@ -206,7 +196,7 @@ func watchdogTable(w pcp.Watchdog, v view) string {
 	text := fmt.Sprintf("%s, term %d, %s, failover %s\n\n", leader, w.Term,
 		map[bool]string{false: "NO QUORUM", true: "quorum"}[w.Quorum], failover)
 	if p := w.Paused; p != nil {
-		text = strings.TrimSuffix(text, "\n") + fmt.Sprintf("PAUSED since %s, %s; run pgproxy resume to continue\n\n", shortTime(p.Since, v.now), printable(p.Reason))
+		text = strings.TrimSuffix(text, "\n") + fmt.Sprintf("PAUSED since %s, %s; run pgproxy resume to continue\n\n", shortTime(p.Since, v.now), cleantext.Name(p.Reason))
 	}
 	columns := []column{
 		{name: "NAME", minWidth: 8},
@@ -285,7 +275,7 @@ func healthTable(all []pcp.Health, v view) string {
 			strconv.FormatUint(h.Checks.Total, 10), strconv.FormatUint(h.Checks.Fail, 10), failed, agent,
 		}
 		for _, remark := range remarks(h) {
-			footer.WriteString(printable(h.Name+": "+remark) + "\n")
+			footer.WriteString(cleantext.Name(h.Name+": "+remark) + "\n")
 		}
 	}
 	text := v.table(columns, rows)
@@ -364,7 +354,7 @@ func sessionsTable(sessions []pcp.Session, v view) string {
 			optional(s.StateSeconds, seconds), orDash(s.WaitsFor), orDash(strings.Join(pids, " ")), orDash(s.Statement),
 		}
 		for _, p := range s.Pinned {
-			fmt.Fprintf(&footer, "%s: %s, until %s\n", printable(id), printable(p.Reason), printable(p.End))
+			fmt.Fprintf(&footer, "%s: %s, until %s\n", cleantext.Name(id), cleantext.Name(p.Reason), cleantext.Name(p.End))
 		}
 	}
 	text := v.table(columns, rows)

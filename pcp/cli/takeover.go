@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -81,7 +82,7 @@ func (c *console) printTakeoverPlan(plan pcp.TakeoverPlan) error {
 func (c *console) printLines(lines []string) error {
 	text := ""
 	for _, line := range lines {
-		text += printable(line) + "\n"
+		text += cleantext.Name(line) + "\n"
 	}
 	return c.print(text)
 }
@@ -119,9 +120,9 @@ func (c *console) printEvent(e pcp.Event) error {
 func (a *confirmer) require(text string) error {
 	lines := strings.Split(text, "\n")
 	for _, line := range lines[:len(lines)-1] {
-		fmt.Fprintln(a.out, printable(line))
+		fmt.Fprintln(a.out, cleantext.Name(line))
 	}
-	question := printable(lines[len(lines)-1])
+	question := cleantext.Name(lines[len(lines)-1])
 	if !a.yes && !a.interactive {
 		return errors.New(question + " To confirm, repeat the command with --yes; nothing was changed")
 	}

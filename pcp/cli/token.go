@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 )
 
 func (c *console) tokenCommand() *cobra.Command {
@@ -37,7 +38,7 @@ days after the token has expired.`,
 				return c.printJSON(t, "")
 			}
 			c.note("run this command as root on one new host before " + t.Expires.Format(time.DateTime) + " UTC")
-			return c.print(printable(t.Command) + "\n")
+			return c.print(cleantext.Name(t.Command) + "\n")
 		},
 	}
 	cmd.Flags().DurationVar(&ttl, "ttl", invite.DefaultTTL, "how long the token is valid, at most 168h")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -86,23 +87,23 @@ func (c *console) printUpgradePlan(plan pcp.UpgradePlan) error {
 	if c.json() {
 		return c.printJSON(plan, "")
 	}
-	second, copies := "Rebuild "+printable(plan.Standbys[0])+" from it", "Each standby"
+	second, copies := "Rebuild "+cleantext.Name(plan.Standbys[0])+" from it", "Each standby"
 	if plan.LinkStandby {
-		second, copies = "Link "+printable(plan.Standbys[0])+" to its own table files", "A standby that is rebuilt"
+		second, copies = "Link "+cleantext.Name(plan.Standbys[0])+" to its own table files", "A standby that is rebuilt"
 	}
 	text := fmt.Sprintf("\n  1. Upgrade %s from PostgreSQL %d to %d. Writes wait about %.0f s.\n  2. %s, which restores failover.\n",
-		printable(plan.Primary), plan.From, plan.To, plan.Pause, second)
+		cleantext.Name(plan.Primary), plan.From, plan.To, plan.Pause, second)
 	if len(plan.Standbys) > 1 {
-		text += "  3. Rebuild " + printable(strings.Join(plan.Standbys[1:], ", ")) + ".\n"
+		text += "  3. Rebuild " + cleantext.Name(strings.Join(plan.Standbys[1:], ", ")) + ".\n"
 	}
 	if text += "\n"; plan.CopyBytes > 0 {
 		text += copies + " must copy about " + size(plan.CopyBytes) + ".\n"
 	}
 	for _, note := range plan.Notes {
-		text += printable(note) + "\n"
+		text += cleantext.Name(note) + "\n"
 	}
 	for _, work := range plan.Remaining {
-		text += "To do afterward: " + printable(work) + "\n"
+		text += "To do afterward: " + cleantext.Name(work) + "\n"
 	}
 	return c.print(text + "\n")
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/network/halfopen"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -72,10 +73,7 @@ func (s *Server) Run(ctx context.Context) error {
 			last = err.Error()
 			s.log.Error("listener for pgpool-II's pcp_* tools failed, retrying", "error", err)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(reopenDelay):
-		}
+		sleep.For(ctx, reopenDelay)
 	}
 }
 

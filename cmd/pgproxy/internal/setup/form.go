@@ -19,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/joining/founding"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -137,7 +138,7 @@ func (f *forming) agree(ctx context.Context) (founding.Step, error) {
 		} else if err := f.peers.publish(f.view.Own); err != nil {
 			return step, err
 		}
-		_ = pause(ctx) // The next round reports a cancellation.
+		sleep.For(ctx, watchInterval) // The next round reports a cancellation.
 	}
 }
 
@@ -167,10 +168,7 @@ func (f *forming) fail(ctx context.Context, err error) error {
 
 func (f *forming) linger(ctx context.Context) {
 	if !f.DryRun && !f.view.Joining && f.peers.publish(f.view.Own) == nil {
-		select {
-		case <-ctx.Done():
-		case <-time.After(lingerTime):
-		}
+		sleep.For(ctx, lingerTime)
 	}
 }
 

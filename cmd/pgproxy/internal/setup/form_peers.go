@@ -19,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/joining/identity"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/network/halfopen"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
@@ -157,7 +158,7 @@ func (p *peers) publish(s founding.Statement) error {
 			if conn, err := listener.Accept(); err == nil {
 				serving.Go(func() { p.respond(ctx, conn) })
 			} else {
-				_ = pause(ctx) // The port is closed, or the error is temporary.
+				sleep.For(ctx, watchInterval) // The port is closed, or the error is temporary.
 			}
 		}
 	})

@@ -15,6 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/cli"
 )
@@ -33,19 +34,10 @@ func whenAvailable[T any](ctx context.Context, request func() (T, error)) (T, er
 	for {
 		var result T
 		err := dialog.During(ctx, "the member has not responded yet", func() (err error) { result, err = request(); return err })
-		if !errors.Is(err, invite.ErrUnavailable) || time.Now().After(deadline) || pause(ctx) != nil {
+		if !errors.Is(err, invite.ErrUnavailable) || time.Now().After(deadline) || !sleep.For(ctx, watchInterval) {
 			return result, err
 		}
 		w.Because(err)
-	}
-}
-
-func pause(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(watchInterval):
-		return nil
 	}
 }
 
@@ -153,8 +145,8 @@ func (j *joining) awaitStandby(ctx context.Context) error {
 		} else if time.Until(deadline) < clusterTimeout-dialog.QuietWait {
 			_ = show(pcp.Progress{Detail: "waiting: " + err.Error()}) // A closed terminal must not interrupt the plan.
 		}
-		if err := pause(ctx); err != nil {
-			return errors.Join(end(), err)
+		if !sleep.For(ctx, watchInterval) {
+			return errors.Join(end(), ctx.Err())
 		}
 	}
 }

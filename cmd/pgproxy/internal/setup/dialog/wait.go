@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
@@ -86,10 +88,8 @@ func Await(ctx context.Context, timeout time.Duration, check func(ctx context.Co
 			return fmt.Errorf("still not ready after %s: %w", timeout, err)
 		}
 		w.Because(err)
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, 100*time.Millisecond) {
 			return ctx.Err()
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

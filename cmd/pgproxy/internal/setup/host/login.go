@@ -35,7 +35,7 @@ func (l Login) Connect(ctx context.Context, address string) (*pgconn.PgConn, err
 	if err != nil {
 		return nil, err
 	}
-	cfg, err := libpq.ParseConfig(fmt.Sprintf("host=%s port=%s passfile=/dev/null application_name=pgproxy %s", quoteConninfo(at.Host), quoteConninfo(at.Port), l.Options))
+	cfg, err := libpq.ParseConfig(fmt.Sprintf("host=%s port=%s passfile=/dev/null application_name=pgproxy %s", libpq.Quote(at.Host), libpq.Quote(at.Port), l.Options))
 	if err != nil {
 		return nil, err
 	}

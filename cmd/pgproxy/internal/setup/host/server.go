@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/host/volumes"
+	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 	"github.com/pgproxy/pgproxy/internal/text/shellquote"
 )
@@ -56,17 +57,7 @@ type usualStart struct {
 
 // Connect returns the value of agent.connect for the server.
 func (s *Server) Connect() string {
-	word := func(value string) string {
-		if strings.ContainsAny(value, ` '\`) {
-			return quoteConninfo(value)
-		}
-		return value
-	}
-	return fmt.Sprintf("host=%s port=%d user=%s", word(s.SocketDirectory), s.Port, word(s.Superuser))
-}
-
-func quoteConninfo(value string) string {
-	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value) + "'"
+	return fmt.Sprintf("host=%s port=%d user=%s", libpq.Quote(s.SocketDirectory), s.Port, libpq.Quote(s.Superuser))
 }
 
 // Program runs a program of BinDirectory as User, and returns its output.
@@ -85,7 +76,7 @@ const sessionOptions = "-c search_path=pg_catalog,pg_temp -c default_transaction
 // the first error. It uses psql, because peer authentication requires a process of User.
 func (s *Server) SQL(ctx context.Context, database, script string) (string, error) {
 	cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "psql"), "-XAtqw", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse",
-		"-d", s.Connect()+" connect_timeout=10 client_encoding=UTF8 dbname="+quoteConninfo(database))
+		"-d", s.Connect()+" connect_timeout=10 client_encoding=UTF8 dbname="+libpq.Quote(database))
 	cmd.Env = append(cmd.Env, "PGOPTIONS="+sessionOptions)
 	cmd.Stdin = strings.NewReader(script)
 	return hostfs.Execute(cmd)

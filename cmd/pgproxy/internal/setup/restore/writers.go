@@ -16,6 +16,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // This file keeps a restore away from directories that another process is filling.
@@ -35,10 +36,8 @@ func (r *Command) checkNoWriter(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	select {
-	case <-ctx.Done():
+	if !sleep.For(ctx, cmp.Or(r.quietPeriod, quietPeriod)) {
 		return ctx.Err()
-	case <-time.After(cmp.Or(r.quietPeriod, quietPeriod)):
 	}
 	// Without CAP_SYS_PTRACE, root sees only its own processes.
 	for _, user := range []hostfs.Owner{{}, owner} {
