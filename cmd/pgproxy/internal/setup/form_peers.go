@@ -52,7 +52,7 @@ type peers struct {
 }
 
 func newPeers(secretFile, port string) (*peers, error) {
-	secret, err := secretfile.Read(secretFile)
+	secret, err := secretfile.ReadKey(secretFile)
 	if err != nil {
 		return nil, err
 	}

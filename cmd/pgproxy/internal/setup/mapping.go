@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // A mapping is a section of pgproxy.yaml, with its keys in the order of the file. A path is a list of keys
@@ -16,7 +18,7 @@ type mapping yaml.MapSlice
 
 func parseMapping(text []byte) (mapping, error) {
 	var file yaml.MapSlice
-	err := yaml.UnmarshalWithOptions(text, &file, yaml.UseOrderedMap())
+	err := yaml.UnmarshalWithOptions([]byte(textfile.Decode(text)), &file, yaml.UseOrderedMap())
 	return mapping(file), err
 }
 

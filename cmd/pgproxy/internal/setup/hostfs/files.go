@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"github.com/pgproxy/pgproxy/internal/host/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/text/textfile"
 )
 
 // WriteFile replaces a file atomically and durably. The content is never readable with a wider mode. In a
@@ -63,8 +64,8 @@ func editFile(path string, user Owner, edit func(old string) string) error {
 	return Replace(path, []byte(next), cmp.Or(user, Owner{UID: int(stat.Uid), GID: int(stat.Gid)}), info.Mode().Perm())
 }
 
-// ReadText returns the content of a file that root has named, or "" if its controller cannot read it.
-func ReadText(path string) string { return Controller(path).ReadText(path) }
+// ReadText returns the decoded text of a file that root has named, or "" if its controller cannot read it.
+func ReadText(path string) string { return textfile.Decode([]byte(Controller(path).ReadText(path))) }
 
 // Glob is like Owner.Glob for a pattern that root has named.
 func Glob(root, pattern string) []string {
