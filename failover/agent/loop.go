@@ -402,32 +402,12 @@ func primaryOf(s *cluster.State) string {
 // preempt cancels the running task if s, the step that is needed now, is more urgent and the task can safely
 // be interrupted.
 func (l *loop) preempt(s plan.Step) {
-	switch l.task.step.Action {
-	case plan.ActionRebuild, plan.ActionRewind, plan.ActionStartStandby, plan.ActionRestartStandby, plan.ActionFollow, plan.ActionDetach, plan.ActionCheckpoint, plan.ActionCleanUp, plan.ActionExamine:
-	case plan.ActionStopClean, plan.ActionStartPrimary, plan.ActionRestartPrimary:
-		// These steps last as long as the server works. A stop for safety does not wait for that (S2, S7), and neither does a
-		// switchover that the leader has given up.
-		if s.Action == plan.ActionKill || s.Action == plan.ActionStopHard || s.Action == plan.ActionFence || s.Action == plan.ActionRestartPrimary && l.task.step.Action == plan.ActionStopClean {
-			l.task.cancel()
-		}
-		return
-	case plan.ActionConvert:
-		if !stillWanted(l.task, l.view.State, l.view.Backend) {
-			l.task.cancel()
-		}
-		return
-	case plan.ActionNone, plan.ActionStopHard, plan.ActionKill, plan.ActionEndSenders, plan.ActionPromote, plan.ActionFence,
-		plan.ActionUndoConvert, plan.ActionSwitchVersion:
-		// These steps are short, or must not be left half done.
-		return
+	cancel := l.task.step.Action.YieldsTo(s.Action)
+	if l.task.step.Action == plan.ActionConvert { // A conversion ends only when the cluster state no longer calls for it.
+		cancel = !stillWanted(l.task, l.view.State, l.view.Backend)
 	}
-	switch s.Action {
-	case plan.ActionKill, plan.ActionPromote, plan.ActionStopClean, plan.ActionStopHard, plan.ActionDetach, plan.ActionSwitchVersion, plan.ActionFence:
-		if s.Action != l.task.step.Action {
-			l.task.cancel()
-		}
-	case plan.ActionNone, plan.ActionStartPrimary, plan.ActionStartStandby, plan.ActionRestartPrimary, plan.ActionRestartStandby, plan.ActionEndSenders, plan.ActionCheckpoint, plan.ActionFollow,
-		plan.ActionRewind, plan.ActionRebuild, plan.ActionCleanUp, plan.ActionConvert, plan.ActionUndoConvert, plan.ActionExamine:
+	if cancel {
+		l.task.cancel()
 	}
 }
 
@@ -453,7 +433,7 @@ func (l *loop) taskEnded(err error) {
 	}
 	l.task.cancel()
 	l.task, l.lastProgress = nil, &l.task.progress
-	if _, ok := errors.AsType[*unconfirmedError](err); ok && !confirmsAfterStop(s.Action) {
+	if _, ok := errors.AsType[*unconfirmedError](err); ok && !s.Action.ConfirmsAfterStop() {
 		// The leader did not confirm the step, so it changed nothing and the last inspection is still valid.
 		// Requiring a new inspection would delay the retry, because inspecting a hung server takes longer
 		// than contacting the leader again.
@@ -463,11 +443,11 @@ func (l *loop) taskEnded(err error) {
 		return
 	}
 	l.taskEndedAt, l.fresh, l.dataDirMissingAt = time.Now(), false, time.Time{}
-	if mayStopServer(s.Action) {
+	if s.Action.MayStopServer() {
 		l.mayHaveStopped = true
 	}
-	if s.Action == plan.ActionRewind || s.Action == plan.ActionRebuild {
-		l.view.Replay = plan.ReplayWatch{} // The server replays from an earlier position.
+	if s.Action.RestartsReplay() {
+		l.view.Replay = plan.ReplayWatch{}
 	}
 	l.noReceiverSince, l.housekeepingAt, l.walRemovedOn = time.Time{}, time.Time{}, ""
 	// The step may have pointed the standby at another server, so start over with timing how long it has not
@@ -531,23 +511,6 @@ func (l *loop) recordFailure(s plan.Step, err error) {
 	if previousErr != t.Err {
 		l.a.log.Warn(s.Action.String()+" has failed", "err", err, "final", t.Final, "times", t.Count)
 	}
-}
-
-// confirmsAfterStop reports whether a step asks the leader for another confirmation after it may have stopped
-// the server.
-func confirmsAfterStop(a plan.Action) bool {
-	return a == plan.ActionRestartPrimary || a == plan.ActionRewind || a == plan.ActionRebuild
-}
-
-// mayStopServer reports whether a step may leave the server stopped or restarted.
-func mayStopServer(a plan.Action) bool {
-	switch a {
-	case plan.ActionStartPrimary, plan.ActionStartStandby, plan.ActionRestartPrimary, plan.ActionRestartStandby, plan.ActionStopClean, plan.ActionStopHard, plan.ActionKill,
-		plan.ActionRewind, plan.ActionRebuild, plan.ActionFence, plan.ActionConvert, plan.ActionUndoConvert, plan.ActionSwitchVersion:
-		return true
-	case plan.ActionNone, plan.ActionEndSenders, plan.ActionCheckpoint, plan.ActionDetach, plan.ActionPromote, plan.ActionFollow, plan.ActionCleanUp, plan.ActionExamine:
-	}
-	return false
 }
 
 // maybeStartHousekeeping starts a housekeeping run if one is due and none is running.
@@ -621,7 +584,7 @@ func (l *loop) report() {
 		r.Task, r.Trouble, r.progress = l.lastAction.String(), "", cmp.Or(r.progress, l.lastProgress)
 		// To Next, a rewind that is still running looks like an interrupted one.
 		r.WantsRebuild = ""
-		if mayStopServer(l.lastAction) {
+		if l.lastAction.MayStopServer() {
 			// The step may stop the server, and the last inspection may predate it. So do not report a
 			// completed restart, and report a server that is down as busy.
 			r.Restarted = false
@@ -643,13 +606,7 @@ func (l *loop) upstreamStable() bool {
 	if l.task == nil {
 		return l.fresh
 	}
-	switch l.task.step.Action {
-	case plan.ActionRebuild, plan.ActionDetach, plan.ActionCheckpoint, plan.ActionCleanUp, plan.ActionExamine:
-		return true
-	case plan.ActionNone, plan.ActionStartPrimary, plan.ActionStartStandby, plan.ActionRestartPrimary, plan.ActionRestartStandby, plan.ActionStopClean, plan.ActionStopHard, plan.ActionKill,
-		plan.ActionEndSenders, plan.ActionPromote, plan.ActionFollow, plan.ActionRewind, plan.ActionFence, plan.ActionConvert, plan.ActionUndoConvert, plan.ActionSwitchVersion:
-	}
-	return false
+	return l.task.step.Action.KeepsUpstream()
 }
 
 // changesDecision reports whether the difference between two reports could change a decision of the leader.

@@ -60,9 +60,8 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 	if t.step.Action == plan.ActionStartPrimary {
 		a.server.AwaitUnitStopped(ctx) // before the confirmation, which would expire meanwhile
 	}
-	// Get the leader's confirmation before an irreversible step. A rebuild and a promotion ask for it later,
-	// after their slow but reversible preparations.
-	if t.step.Action.Irreversible() && t.step.Action != plan.ActionRebuild && t.step.Action != plan.ActionPromote {
+	// Get the leader's confirmation before an irreversible step.
+	if t.step.Action.Irreversible() && !t.step.Action.ConfirmsLate() {
 		if err := a.confirm(ctx, t); err != nil {
 			return err
 		}
