@@ -24,7 +24,9 @@ func TestPlannedChangesNeedRelease140(t *testing.T) {
 		if got := s.Events[len(s.Events)-1].Kind == EventRestartCanceled; got != want {
 			t.Errorf("at level %d, the event of a canceled restart is used: %t, want %t", level, got, want)
 		}
-		apply(Command{Kind: KindBegin, Operation: Switchover, Backend: "h1", Target: "h2", Unlogged: true})
+		begin := Command{Kind: KindBegin, Operation: Switchover, Backend: "h1", Target: "h2", Unlogged: true}
+		begin.Unlogged = begin.Known(&s)
+		apply(begin)
 		for _, p := range []Phase{PhaseDrain, PhaseBarrier, PhaseStop, PhasePromote} {
 			apply(Command{Kind: KindAdvance, Phase: p, Backend: "h2"})
 		}
