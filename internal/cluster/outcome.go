@@ -108,8 +108,8 @@ func (r Reported) Stale(now time.Time) bool { return now.Sub(r.At) >= timing.Sta
 // member's own Report.Fault, Closed or TurnsAway, a lasting rejection of its monitor role, or a lasting failure of its write
 // probes or its requests to Patroni while another member can write. A Silent failure must also have lasted for patience.
 func (all Reports) CannotServe(member string, now time.Time, patience time.Duration) string {
-	r, ok := all[member]
-	if !ok || now.Sub(r.At) >= timing.StaleReport {
+	r := all[member]
+	if r.Stale(now) {
 		return ""
 	}
 	if r.Fault != "" {

@@ -68,9 +68,7 @@ type Readiness struct {
 // Endangers returns the abilities that a defect of the named backend takes away, and that the cluster may need without
 // an operator's choice. A single server follows no other, and a standby with failover_priority 0 is not promoted.
 func (s *State) Endangers(backend string, d Defect) Ability {
-	mayBePrimary := func(b Backend) bool {
-		return b.Status != StatusDetached && (b.Name == s.LastPrimary() || b.Preference.Promotable())
-	}
+	mayBePrimary := func(b Backend) bool { return b.Name == s.LastPrimary() || b.Preference.Promotable() }
 	own := s.Backend(backend)
 	if own == nil || own.Status == StatusDetached {
 		return 0

@@ -104,7 +104,7 @@ func (n *SyncNames) list(tokens []syncToken, end syncKind) error {
 		n.Names = append(n.Names, tokens[0].text)
 		next := tokens[1].kind
 		tokens = tokens[2:]
-		atEnd := next == syncEnd || tokens[0].kind == syncEnd
+		atEnd := tokens[0].kind == syncEnd
 		switch {
 		case next == ',':
 		case next == end && atEnd:
