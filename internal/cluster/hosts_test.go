@@ -37,3 +37,22 @@ func TestSetHost(t *testing.T) {
 		t.Errorf("h1 was forgotten")
 	}
 }
+
+func TestHostRefusals(t *testing.T) {
+	checkSceneRefusals(t, func(s *scene) {
+		s.command = Command{Kind: KindHost, Host: &Host{Name: "h1", Removed: true}}
+	}, []sceneRow[string]{
+		{"the primary's host is removed", nil, "host of the primary"},
+		{"there has been no primary", func(s *scene) { s.Primary, s.Backend("h1").Role = "", RoleUnknown }, ""},
+		{"the command has no host", func(s *scene) { s.command.Host = nil }, "names no member"},
+		{"the host has no name", func(s *scene) { s.command.Host.Name = "" }, "names no member"},
+	})
+}
+
+func TestRemovedHostIsKeptWhileThereIsRoom(t *testing.T) {
+	s := newScene(t)
+	s.apply(Command{Kind: KindHost, Host: &Host{Name: "h3", Removed: true}}, Command{Kind: KindHost, Host: &Host{Name: "h2"}})
+	if !s.Host("h3").Removed {
+		t.Errorf("the hosts are %+v, want h3 among them as removed", s.Hosts)
+	}
+}

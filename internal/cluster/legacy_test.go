@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // reworded maps the event texts of the first two releases to their form in legacyEventTexts.
@@ -169,4 +170,29 @@ func TestParseCurrentWording(t *testing.T) {
 			t.Errorf("%q is %+v, want %+v", want.Text(), got, want)
 		}
 	}
+}
+
+// TestLegacyProblemIsReplaced sends problems as texts, while h2 and h3 are slow.
+func TestLegacyProblemIsReplaced(t *testing.T) {
+	const notStreaming = "it does not stream from h1; its log says why"
+	checkScenes(t, func(s *scene) {
+		s.Format = Release020
+		s.apply(Command{Kind: KindTrouble, Backend: "h2", Reason: "slow"}, Command{Kind: KindTrouble, Backend: "h3", Reason: "slow"})
+		s.now, s.command = s.now.Add(time.Second), Command{Kind: KindTrouble, Backend: "h2"}
+	}, func(s *scene) string {
+		text := fmt.Sprint(len(s.newEvents()), " events")
+		for _, p := range s.Problems {
+			text += fmt.Sprintf(", %s %s for %v", p.Backend, p.Kind, s.now.Sub(p.Since))
+		}
+		return text
+	}, []sceneRow[string]{
+		{"no text", nil, "1 events, h3 slow for 1s"},
+		{"no text and no problem", func(s *scene) { s.command.Backend = "h1" }, "0 events, h2 slow for 1s, h3 slow for 1s"},
+		{"the same text", func(s *scene) { s.command.Reason = "slow" }, "0 events, h2 slow for 1s, h3 slow for 1s"},
+		{"the same text for a problem of another kind", func(s *scene) {
+			s.Problems[0].Kind, s.command.Reason = ProblemNotReplaced, "slow"
+		}, "0 events, h2 not_replaced for 1s, h3 slow for 1s"},
+		{"another detail", func(s *scene) { s.command.Reason = "slower" }, "1 events, h2 slow for 1s, h3 slow for 1s"},
+		{"another kind", func(s *scene) { s.command.Reason = notStreaming }, "1 events, h3 slow for 1s, h2 not_streaming for 0s"},
+	})
 }

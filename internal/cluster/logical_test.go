@@ -101,3 +101,50 @@ func TestSlotCopies(t *testing.T) {
 		}
 	}
 }
+
+func TestDescribeSlots(t *testing.T) {
+	h2 := []string{"h2"}
+	for _, c := range []struct {
+		name   string
+		record *Logical
+		want   string
+	}{
+		{"no record", nil, "none"},
+		{"no protected slot", &Logical{Slots: []LogicalSlot{{Name: "b"}}}, "b"},
+		{"a held slot and an unprotected one", &Logical{Slots: []LogicalSlot{{"a", true, true}, {Name: "b"}}, Standbys: h2, Holders: h2}, "a, b; consumers wait for h2"},
+		{"a slot that is not held yet", &Logical{Slots: []LogicalSlot{{"a", true, false}}, Standbys: h2, Holders: h2}, "a; consumers are to wait for h2"},
+		{"a standby that is no holder yet", &Logical{Slots: []LogicalSlot{{"a", true, true}}, Standbys: h2}, "a; consumers are to wait for h2"},
+	} {
+		if got := c.record.describe(); got != c.want {
+			t.Errorf("%s: describe() = %q, want %q", c.name, got, c.want)
+		}
+		if got, want := c.record.Holds("h2"), c.record != nil && c.record.Holders != nil; got != want || c.record.Holds("h3") {
+			t.Errorf("%s: Holds(h2) = %t and Holds(h3) = %t, want %t and false", c.name, got, c.record.Holds("h3"), want)
+		}
+	}
+}
+
+// TestSlotsOnANewTimeline follows the slot a to timeline 4.
+func TestSlotsOnANewTimeline(t *testing.T) {
+	type fate struct{ kept, lost, onlyCopyCounts bool }
+	failover := func(s *scene, plan SlotPlan) {
+		s.beginFailover()
+		s.apply(Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h2", Slots: &plan})
+		s.adopt("h2", 4)
+	}
+	checkScenes(t, func(s *scene) {
+		s.Logical = &Logical{Slots: []LogicalSlot{{Name: "a", Protected: true}}}
+	}, func(s *scene) fate {
+		return fate{len(s.Logical.Slots) > 0, len(s.Logical.Lost) > 0, s.Logical.Copied}
+	}, []sceneRow[fate]{
+		{"a failover keeps it", func(s *scene) { failover(s, SlotPlan{}) }, fate{kept: true, onlyCopyCounts: true}},
+		{"a failover loses it", func(s *scene) { failover(s, SlotPlan{Lose: []string{"a"}}) }, fate{lost: true}},
+		{"a standby is promoted by hand", func(s *scene) { s.adopt("h2", 4) }, fate{lost: true}},
+		{"that happens with logical_slots off", func(s *scene) { s.Logical.Mode = SlotsOff; s.adopt("h2", 4) }, fate{kept: true}},
+		{"the same server continues", func(s *scene) { s.adopt("h1", 4) }, fate{kept: true}},
+		{"it does so before its copies were checked", func(s *scene) {
+			s.Logical.Unchecked, s.Logical.Copied = true, true
+			s.adopt("h1", 4)
+		}, fate{kept: true, onlyCopyCounts: true}},
+	})
+}

@@ -1,10 +1,13 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // TestOutageInHistory checks that the history has the whole of an outage exactly once, with or without a change of the primary.
@@ -68,5 +71,71 @@ func TestOutageKeepsAgentsFinding(t *testing.T) {
 		if all := s.Standing(); len(all) != 1 || all[0].Detail != want {
 			t.Errorf("got %+v, want %q", all, want)
 		}
+	}
+}
+
+func TestOutageNeedsAPrimary(t *testing.T) {
+	checkSceneRefusals(t, func(s *scene) {
+		s.State, s.command = State{Format: Format}, Command{Kind: KindOutage}
+	}, []sceneRow[string]{
+		{"an outage begins", nil, "never been a primary"},
+		{"an outage ends", func(s *scene) { s.command.Off = true }, ""},
+	})
+}
+
+// TestStartOfAnOutage reports a minute without writes, ten seconds after the end of another outage.
+func TestStartOfAnOutage(t *testing.T) {
+	checkScenes(t, func(s *scene) {
+		s.Changes = []Change{{At: s.ago(10 * time.Second), From: "h1", To: "h1", Outage: true}}
+	}, func(s *scene) time.Duration {
+		s.apply(Command{Kind: KindOutage, Silent: time.Minute})
+		return s.now.Sub(s.Outage.Since)
+	}, []sceneRow[time.Duration]{
+		{"the two overlap", nil, 10 * time.Second},
+		{"the other one ended earlier", func(s *scene) { s.Changes[0].At = s.ago(time.Hour) }, time.Minute},
+		{"the other entry is no outage", func(s *scene) { s.Changes[0].Outage = false }, time.Minute},
+		{"the clock of the previous leader was ahead", func(s *scene) { s.Changes[0].At = s.now.Add(time.Hour) }, time.Minute},
+	})
+}
+
+// TestEndOfAnOutage ends an outage that has lasted for a minute, with a doubt whether the primary has kept its data.
+func TestEndOfAnOutage(t *testing.T) {
+	during := func(s *scene, c Change) {
+		c.At, c.Reason = s.ago(time.Second), "change"
+		s.Changes = []Change{c}
+	}
+	checkScenes(t, func(s *scene) {
+		s.apply(Command{Kind: KindOutage, Silent: time.Minute, Reason: "outage"})
+		s.command = Command{Kind: KindOutage, Off: true, Reason: "doubt"}
+	}, func(s *scene) (all []string) {
+		s.apply(s.command)
+		for _, c := range s.Changes {
+			all = append(all, fmt.Sprintf("%s: %s, only an outage: %t", c.Cause.Or(c.Reason), cmp.Or(c.Unknown, describeLoss(&c)), c.OnlyOutage()))
+		}
+		return all
+	}, []sceneRow[[]string]{
+		{"the primary has stayed", nil, []string{"outage: doubt, only an outage: true"}},
+		{"there is no doubt", func(s *scene) { s.command.Reason = "" }, []string{"outage: 0 bytes, only an outage: true"}},
+		{"the level of 1.0.1 records no doubt", func(s *scene) { s.Format = Release101 }, []string{"outage: 0 bytes, only an outage: true"}},
+		{"a switchover has failed meanwhile", func(s *scene) {
+			during(s, Change{From: "h1", To: "h1", Kind: Switchover, Lost: &Loss{}})
+		}, []string{"change: doubt, only an outage: false"}},
+		{"another server has taken over", func(s *scene) {
+			during(s, Change{From: "h2", To: "h1", Lost: &Loss{}})
+		}, []string{"change: 0 bytes, only an outage: false"}},
+		{"the loss was unknown already", func(s *scene) {
+			during(s, Change{From: "h1", To: "h1", Unknown: "replaced"})
+		}, []string{"outage: replaced, only an outage: true"}},
+		{"a leader whose clock was ahead has ended another outage", func(s *scene) {
+			during(s, Change{From: "h1", To: "h1", Lost: &Loss{}, Outage: true})
+		}, []string{"change: 0 bytes, only an outage: true", "outage: doubt, only an outage: true"}},
+	})
+}
+
+func TestOutageKeepsItsFirstCode(t *testing.T) {
+	s, first := newScene(t), &cause.Cause{Code: cause.NoHolder}
+	s.apply(Command{Kind: KindOutage, Cause: first}, Command{Kind: KindOutage, Reason: "later"}, Command{Kind: KindOutage, Off: true})
+	if got := s.Changes[0]; !got.Cause.Equal(first) {
+		t.Errorf("the history has %+v, want the cause %v", got, first)
 	}
 }

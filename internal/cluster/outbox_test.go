@@ -114,3 +114,46 @@ func TestNotices(t *testing.T) {
 		t.Errorf("a full outbox has %d notices from number %d on", len(all), all[0].Number)
 	}
 }
+
+func TestNoticeSameProblem(t *testing.T) {
+	n := Notice{Problem: "slow", Backend: "h1", Member: "m1"}
+	for other, want := range map[Notice]bool{
+		{Problem: "slow", Backend: "h1", Member: "m1", Reason: "another reason"}: true,
+		{Problem: "damaged", Backend: "h1", Member: "m1"}:                        false,
+		{Problem: "slow", Backend: "h2", Member: "m1"}:                           false,
+		{Problem: "slow", Backend: "h1", Member: "m2"}:                           false,
+	} {
+		if got := n.SameProblem(other); got != want {
+			t.Errorf("SameProblem(%+v) = %t, want %t", other, got, want)
+		}
+	}
+}
+
+func TestNoticeOfANewPrimary(t *testing.T) {
+	checkScenes(t, func(s *scene) {
+		s.PrimaryTerms = []PrimaryTerm{{Timeline: 3, Backend: "h1"}}
+		s.apply(Command{Kind: KindOutbox, Outbox: &OutboxChange{Member: "h1", Keys: []string{"k"}}})
+	}, func(s *scene) (all []string) {
+		for _, n := range s.Outbox.Notices {
+			all = append(all, fmt.Sprintf("%s %s>%s %q", n.Kind, n.From, n.Backend, n.Reason))
+		}
+		return all
+	}, []sceneRow[[]string]{
+		{"a failover has only begun", (*scene).beginFailover, nil},
+		{"a failover", func(s *scene) {
+			s.apply(Command{Kind: KindBegin, Operation: Failover, Backend: "h1", Reason: "lost"})
+			s.advance(PhaseDetach)
+			s.promote()
+		}, []string{`failover h1>h2 "lost"`}},
+		{"a switchover", func(s *scene) {
+			s.beginSwitchover()
+			s.advance(PhaseDrain, PhaseBarrier, PhaseStop)
+			s.promote()
+		}, []string{`switchover h1>h2 ""`}},
+		{"a server that holds restored data starts another timeline", func(s *scene) {
+			s.Backend("h1").Status = StatusDown
+			s.apply(Command{Kind: KindBeginRestore, Backend: "h2"}, Command{Kind: KindAcceptRestore, Backend: "h2", SystemID: 7, Timeline: 4}, Command{Kind: KindEnd})
+			s.adopt("h2", 5)
+		}, nil},
+	})
+}

@@ -93,3 +93,34 @@ func TestHistoryShowsTheLossOfARestore(t *testing.T) {
 		t.Errorf("the change is %+v, want an unknown loss", got)
 	}
 }
+
+// TestBeginOfARestore begins a restore on h2, after the primary has gone down.
+func TestBeginOfARestore(t *testing.T) {
+	checkSceneRefusals(t, func(s *scene) {
+		s.Backend("h1").Status, s.command = StatusDown, Command{Kind: KindBeginRestore, Backend: "h2"}
+	}, []sceneRow[string]{
+		{"nothing else is under way", nil, ""},
+		{"a failover seeks a candidate", (*scene).beginFailover, ""},
+		{"a failover has just begun", func(s *scene) { s.apply(Command{Kind: KindBegin, Operation: Failover, Backend: "h1"}) }, "failover is under way"},
+		{"the server needs a rebuild", func(s *scene) { s.apply(Command{Kind: KindMarkRebuild, Backend: "h2"}) }, "h2 has not been rebuilt"},
+		{"the server is being rebuilt", func(s *scene) { s.apply(Command{Kind: KindRecover, Backend: "h2"}) }, "h2 has not been rebuilt"},
+		{"an upgrade is complete", func(s *scene) { s.Upgrade = &Upgrade{Committed: true} }, ""},
+		{"no standby has the new version", func(s *scene) { s.Upgrade = &Upgrade{Committed: true, Old: &OldVersion{}} }, "since the major upgrade"},
+		{"an upgrade has set a server aside", func(s *scene) { s.Upgrade = &Upgrade{SetAside: "h3"} }, "since the major upgrade"},
+	})
+}
+
+func TestDetachDuringARestore(t *testing.T) {
+	checkSceneRefusals(t, func(s *scene) { s.apply(Command{Kind: KindBeginRestore, Backend: "h1"}) }, []sceneRow[string]{
+		{"the restored server", func(s *scene) { s.command = Command{Kind: KindDetach, Backend: "h1"} }, "a restore is under way"},
+		{"another server", func(s *scene) { s.command = Command{Kind: KindDetach, Backend: "h2"} }, ""},
+	})
+}
+
+func TestRestoreGivesUpRebuilds(t *testing.T) {
+	s := newScene(t)
+	s.apply(Command{Kind: KindRecover, Backend: "h2"}, Command{Kind: KindBeginRestore, Backend: "h1"})
+	if b := s.Backend("h2"); b.Status != StatusWaiting || b.Recovery != nil {
+		t.Errorf("h2 is %+v, want it waiting without a rebuild", b)
+	}
+}

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"slices"
 	"strings"
 	"testing"
 )
@@ -50,6 +51,22 @@ func TestExplainRejection(t *testing.T) {
 		got := Rejection{Settings: []string{"wal_level"}, Step: RejectedStart}.Explain(&c.state)
 		if want := "the server does not start with " + c.want; got != want {
 			t.Errorf("Explain() = %q, want %q", got, want)
+		}
+	}
+}
+
+func TestChangedKeys(t *testing.T) {
+	before, after := map[string]string{"same": "1", "changed": "1", "removed": ""}, map[string]string{"same": "1", "changed": "2", "added": ""}
+	if got, want := ChangedKeys(before, after), []string{"added", "changed", "removed"}; !slices.Equal(got, want) {
+		t.Errorf("ChangedKeys() = %q, want %q", got, want)
+	}
+}
+
+func TestSlotsExplainOnlyAFailedStart(t *testing.T) {
+	s := &State{Logical: &Logical{Slots: []LogicalSlot{{Name: "cdc"}}}}
+	for _, r := range []Rejection{{[]string{"wal_level"}, RejectedValue}, {[]string{"shared_buffers"}, RejectedStart}} {
+		if got := r.Explain(s); strings.Contains(got, "cdc") {
+			t.Errorf("Explain() = %q, want no mention of the slots", got)
 		}
 	}
 }

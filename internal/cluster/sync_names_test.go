@@ -118,3 +118,22 @@ func TestSyncMethodText(t *testing.T) {
 		t.Errorf("the method of a newer program: %v, want ErrUnknown", err)
 	}
 }
+
+// TestUnquotedSyncNames covers names that resemble a keyword, and the characters next to the letters and digits.
+func TestUnquotedSyncNames(t *testing.T) {
+	for text, valid := range map[string]bool{"third": true, "db1": true, "firſt": true, "a{": false, "a@": false, "a:": false} {
+		if got, err := ParseSyncNames(text); (err == nil) != valid {
+			t.Errorf("ParseSyncNames(%q) = %+v, %v; want success %t", text, got, err, valid)
+		}
+	}
+}
+
+func TestSyncEqual(t *testing.T) {
+	h2 := []string{"h2"}
+	s := Sync{SyncAny, 1, h2, 1}
+	for _, other := range []Sync{{SyncFirst, 1, h2, 1}, {SyncAny, 0, h2, 1}, {SyncAny, 1, []string{"h3"}, 1}, {SyncAny, 1, h2, 2}} {
+		if s.Equal(other) {
+			t.Errorf("%#v equals %#v, want a difference", s, other)
+		}
+	}
+}

@@ -47,3 +47,32 @@ func TestSyncWatch(t *testing.T) {
 		}
 	}
 }
+
+// TestSyncViewNeedsABackend probes the same standbys twice, at position 100.
+func TestSyncViewNeedsABackend(t *testing.T) {
+	for _, c := range []struct {
+		name     string
+		standbys []SyncStandby
+		want     string
+	}{
+		{"only an outside standby has caught up", []SyncStandby{{Backend: "h2", Flush: 99}, {Flush: 100}}, "any 0 of 1 [h2]"},
+		{"only a receiver has caught up", []SyncStandby{{Backend: "h2", Flush: 99}, {Flush: 100, Receiver: true}}, "any 1 of 1 [h2]"},
+		{"a backend counts even if it looks like a receiver", []SyncStandby{{Backend: "h2", Flush: 100, Receiver: true}}, "any 1 of 1 [h2], complete"},
+	} {
+		names := SyncNames{Method: SyncAny, Num: 1, Names: []string{"*"}}
+		if got := new(SyncWatch).Next(names, 100, c.standbys).Next(names, 100, c.standbys).View().String(); got != c.want {
+			t.Errorf("%s: the view is %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+// TestSyncViewStaysComplete covers a standby that has reconnected between two probes, and has yet to report its position.
+func TestSyncViewStaysComplete(t *testing.T) {
+	var w SyncWatch
+	for _, flush := range []LSN{100, 100, 0} {
+		w = w.Next(SyncNames{SyncFirst, 1, []string{"h2"}}, 100, []SyncStandby{{Backend: "h2", Flush: flush}})
+	}
+	if !w.View().Complete {
+		t.Errorf("the view is %v, want it complete", w.View())
+	}
+}

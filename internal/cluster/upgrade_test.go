@@ -182,3 +182,94 @@ func TestLinkedStandby(t *testing.T) {
 		t.Errorf("got %+v, want h2 as the successor with the new version", u.State)
 	}
 }
+
+func TestBeginOfAnUpgrade(t *testing.T) {
+	const incomplete = "no version or no limit"
+	checkSceneRefusals(t, func(s *scene) { s.command = beginUpgrade(nil) }, []sceneRow[string]{
+		{"the first upgrade", nil, ""},
+		{"the command describes none", func(s *scene) { s.command.Upgrade = nil }, incomplete},
+		{"it has no version", func(s *scene) { s.command.Upgrade.Version = 0 }, incomplete},
+		{"it has no limit", func(s *scene) { s.command.Upgrade.MaxPause = 0 }, incomplete},
+		{"an earlier one is complete", func(s *scene) { s.Upgrade = &Upgrade{Committed: true} }, ""},
+		{"an earlier one has set a server aside", func(s *scene) { s.Upgrade = &Upgrade{SetAside: "h3"} }, "h3 has not been rebuilt"},
+	})
+}
+
+func TestCommitOfAnUpgrade(t *testing.T) {
+	const notConverted = "do not describe converted data"
+	checkSceneRefusals(t, func(s *scene) { s.convert(); s.command = upgraded }, []sceneRow[string]{
+		{"the data is converted", nil, ""},
+		{"the upgrade has ended", func(s *scene) { s.apply(Command{Kind: KindEnd}) }, "no upgrade is converting"},
+		{"it is being rolled back", func(s *scene) { s.advance(PhaseRestart) }, "no upgrade is converting"},
+		{"the data has no timeline", func(s *scene) { s.command.Timeline = 0 }, notConverted},
+		{"it has no system identifier", func(s *scene) { s.command.SystemID = 0 }, notConverted},
+		{"it has the old system identifier", func(s *scene) { s.command.SystemID = 7 }, notConverted},
+	})
+}
+
+func TestSharedSettingsDuringAnUpgrade(t *testing.T) {
+	checkSceneRefusals(t, func(s *scene) {
+		s.convert()
+		s.command = Command{Kind: KindShare, Shared: &Shared{Revision: 1}}
+	}, []sceneRow[string]{
+		{"before the commit", nil, "an upgrade is under way"},
+		{"after the commit", func(s *scene) { s.apply(upgraded) }, ""},
+		{"at the level of 1.1.0", func(s *scene) { s.Format = Release110 }, ""},
+	})
+}
+
+// TestReasonOfARollback ends the operation that is under way.
+func TestReasonOfARollback(t *testing.T) {
+	checkScenes(t, (*scene).convert, func(s *scene) Upgrade {
+		s.apply(Command{Kind: KindEnd, Reason: "ended", Upgrade: &Upgrade{}})
+		return Upgrade{Failed: s.Upgrade.Failed, Crashed: s.Upgrade.Crashed}
+	}, []sceneRow[Upgrade]{
+		{"the upgrade is undecided", nil, Upgrade{Failed: "ended"}},
+		{"it is committed", func(s *scene) { s.apply(upgraded) }, Upgrade{}},
+		{"it has failed earlier", func(s *scene) { s.apply(Command{Kind: KindAdvance, Phase: PhaseRestart, Reason: "first"}) }, Upgrade{Failed: "first"}},
+	})
+}
+
+func TestUpgrading(t *testing.T) {
+	checkScenes(t, (*scene).convert, func(s *scene) bool { return s.Upgrading() != nil }, []sceneRow[bool]{
+		{"its operation is under way", nil, true},
+		{"it has ended", func(s *scene) { s.apply(Command{Kind: KindEnd}) }, false},
+		{"a failover has followed it", func(s *scene) { s.apply(Command{Kind: KindEnd}); s.beginFailover() }, false},
+	})
+}
+
+func TestSetAsideLastsUntilItsOwnRebuild(t *testing.T) {
+	s := newScene(t)
+	s.convert()
+	s.promote()
+	for _, c := range []struct{ rebuilt, want string }{{"h3", "h1"}, {"h1", ""}} {
+		s.apply(Command{Kind: KindRecover, Backend: c.rebuilt}, Command{Kind: KindRecovered, Backend: c.rebuilt})
+		if got := s.Upgrade.SetAside; got != c.want {
+			t.Errorf("after the rebuild of %s, SetAside is %q, want %q", c.rebuilt, got, c.want)
+		}
+	}
+}
+
+func TestLinkOfAStandbyThatIsBeingRebuilt(t *testing.T) {
+	s := newScene(t)
+	s.apply(Command{Kind: KindRecover, Backend: "h3"})
+	s.convert()
+	s.Upgrade.Link = "h3"
+	if s.apply(upgraded); !s.Upgrade.LinkMarked {
+		t.Errorf("got %+v, want the rebuild of h3 recorded in LinkMarked", s.Upgrade)
+	}
+}
+
+func TestOnlyUpgraded(t *testing.T) {
+	checkScenes(t, func(s *scene) {
+		s.convert()
+		s.apply(upgraded)
+		s.local("h2").SystemID = s.SystemID
+	}, func(s *scene) bool { return s.OnlyUpgraded(s.Backend("h2"), s.local("h2")) }, []sceneRow[bool]{
+		{"the standby runs with the new data", nil, true},
+		{"it has the old data", func(s *scene) { s.local("h2").SystemID = 7 }, false},
+		{"its rebuild in place is unfinished", func(s *scene) { s.local("h2").Marker = true }, false},
+		{"it is detached", func(s *scene) { s.Backend("h2").Status = StatusDetached }, false},
+		{"another standby has caught up", func(s *scene) { s.Upgrade.Old = nil }, false},
+	})
+}
