@@ -70,3 +70,44 @@
   operand: '!s.Clean'
   condition: 's.State == cluster.ServerStopped && !s.Clean && s.SystemID == 0'
   argument: The inspection sets Clean and SystemID together from the control file, and initdb never chooses the identifier 0. The operand is a second safeguard.
+
+- package: internal/cluster
+  function: edit.recordChange
+  operand: '!is'
+  condition: '!is || uninterrupted'
+  argument: The next statement also returns if no primary accepts writes.
+- package: internal/cluster
+  function: edit.primaryNotice
+  operand: 'c != nil'
+  condition: 'c != nil && c.To == e.Primary'
+  argument: An Outbox requires Release101. At that level, recordChange has just added an entry for each new primary.
+- package: internal/cluster
+  function: edit.primaryNotice
+  operand: 'c.To == e.Primary'
+  condition: 'c != nil && c.To == e.Primary'
+  argument: The last entry is the one that recordChange has just added for the new primary.
+- package: internal/cluster
+  function: Local.Known
+  operand: 'kind.UnmarshalText([]byte(p.Kind)) == nil'
+  condition: 'kind.UnmarshalText([]byte(p.Kind)) == nil && kind != ProblemUnknown'
+  argument: The call is needed, but its error is not, because kind stays ProblemUnknown after an error.
+- package: internal/cluster
+  function: edit.beginRestore
+  operand: 'e.Operation.Is(Failover)'
+  condition: 'e.Operation.Is(Failover) && e.Operation.InPhase(PhaseDetach)'
+  argument: Both advance and abandon turn a planned operation into a failover when it enters PhaseDetach.
+- package: internal/cluster
+  function: syncConfig
+  operand: 'tokens[0].kind == syncNumber'
+  condition: "tokens[0].kind == syncNumber && tokens[1].kind == '('"
+  argument: Any other token before a parenthesis is rejected on both paths. The operand only selects the text of the error.
+- package: internal/cluster
+  function: syncWord
+  operand: 'len(word) == 3'
+  condition: 'len(word) == 3 && strings.EqualFold(word, "ANY")'
+  argument: No character outside ASCII folds to A, N or Y. The operand matches the case for FIRST, in which it is needed.
+- package: internal/cluster
+  function: edit.prepareSuccessor
+  operand: 'err != nil'
+  condition: 'err != nil || !lossAccepted || e.UpPrimary() != nil'
+  argument: setFailover never fails. It returns an error only because it is the handler of a command.
