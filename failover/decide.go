@@ -396,8 +396,8 @@ func (p *pass) addressesOf(voters, now []string) (all []string) {
 // readyObservation returns the members' merged observation of b, and whether b is ready, that is, it accepted
 // the probe's session and ran its query.
 func (p *pass) readyObservation(b *cluster.Backend) (cluster.Observation, bool) {
-	o, ok := p.observation(b)
-	return o, ok && o.Ready
+	o, _ := p.observation(b)
+	return o, o.Ready
 }
 
 // recordedPrimary returns the backend that the State names as the primary, the members' observation of it,

@@ -19,8 +19,7 @@ const switchoverChance = 5 * time.Second
 // availableVoters returns the reachable voters that have reported, and whose report satisfies is.
 func (p *pass) availableVoters(is func(member string, r cluster.Report) bool) []string {
 	return slices.DeleteFunc(p.members(), func(m string) bool {
-		r, reported := p.in.Reports[m]
-		return !reported || !p.available(m) || !is(m, r.Report)
+		return !p.available(m) || !is(m, p.in.Reports[m].Report)
 	})
 }
 

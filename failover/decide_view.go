@@ -74,7 +74,7 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 	for _, s := range l.probes {
 		l.probed = true
 		switch {
-		case s.Alive && s.Ready:
+		case s.Ready:
 			ready = newer(ready, s)
 		case s.Alive:
 			alive = newer(alive, s)
@@ -271,8 +271,8 @@ func newer(a, b *memberProbe) *memberProbe {
 func (p *pass) memberProbes(b *cluster.Backend) []*memberProbe {
 	var all []*memberProbe
 	for _, member := range p.members() {
-		r, ok := p.in.Reports[member]
-		if !ok || !p.in.present(member) {
+		r := p.in.Reports[member]
+		if !p.in.present(member) {
 			continue
 		}
 		if b.Name == p.in.State.Primary && r.Epoch < p.in.Known.PrimaryEpoch {
