@@ -253,7 +253,7 @@ func (p *pass) standbyHasAllWAL(old *cluster.Backend) bool {
 		return false
 	}
 	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
-		return b.Name != old.Name && p.mayPromote(b) && p.agentReport(b).HasWAL(l.Timeline, l.End)
+		return p.mayPromote(b) && p.agentReport(b).HasWAL(l.Timeline, l.End)
 	})
 }
 

@@ -63,7 +63,7 @@ func finishConvertPhase(p *pass) {
 	}
 	var why string
 	switch {
-	case l == nil && p.in.agentGone(old.Agent) && p.in.Now.Sub(p.in.Since) >= p.in.timers().AgentGone():
+	case p.in.agentGone(old.Agent) && p.in.Now.Sub(p.in.Since) >= p.in.timers().AgentGone():
 		why = "the agent of " + o.Old + " does not report"
 	case p.timeInPhase() >= limit+p.in.StopWait: // the agent normally enforces the limit itself
 		why = fmt.Sprintf("the conversion has not ended within %v", limit)
