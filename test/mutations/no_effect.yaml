@@ -111,3 +111,19 @@
   operand: 'err != nil'
   condition: 'err != nil || !lossAccepted || e.UpPrimary() != nil'
   argument: setFailover never fails. It returns an error only because it is the handler of a command.
+
+- package: failover
+  function: finishDetachPhase
+  operand: 'began'
+  condition: 'began && overdue >= 0 && overdue < detachWait'
+  argument: Without a fetch, overdue counts from the zero time and exceeds detachWait. The operand keeps the rule from relying on that.
+- package: failover
+  function: pass.waitForCandidate
+  operand: 'tried'
+  condition: 'tried && waited < p.in.StartWait'
+  argument: Without an aborted failover, waited counts from the zero time and exceeds every start_wait. The operand keeps the rule from relying on that.
+- package: failover
+  function: finishStandbyRestart
+  operand: 'l != nil'
+  condition: 'waiting && l != nil && l.down'
+  argument: Only a backend can be waiting, and Decide builds a view for each one after it has adopted the configuration. The operand guards the pointer.
