@@ -24,3 +24,81 @@ func TestBlockageMemory(t *testing.T) {
 		}
 	}
 }
+
+func TestBlockageLasted(t *testing.T) {
+	for situation, tt := range map[string]struct {
+		b       Blockage
+		atLeast time.Duration
+		want    bool
+	}{
+		"it continues":  {Blockage{Of: LargePackets, For: time.Minute}, time.Minute, true},
+		"it is younger": {Blockage{Of: LargePackets, For: time.Second}, time.Minute, false},
+		"it has ended":  {Blockage{Of: LargePackets, For: time.Minute, Ago: time.Second}, time.Minute, false},
+		"there is none": {Blockage{}, 0, false},
+	} {
+		if got := tt.b.Lasted(tt.atLeast); got != tt.want {
+			t.Errorf("%s: Lasted = %t, want %t", situation, got, tt.want)
+		}
+	}
+}
+
+// TestBlockageChangesItsKind checks that only the failures of new connections add up to one blockage.
+func TestBlockageChangesItsKind(t *testing.T) {
+	for next, want := range map[Traffic]time.Duration{SilentConnection: 5 * time.Second, LargePackets: time.Second} {
+		var w BlockageWatch
+		w.Failed(RejectedConnection, testStart)
+		w.Failed(next, testStart.Add(4*time.Second))
+		if got := w.Report(testStart.Add(5 * time.Second)); got != (Blockage{Of: next, For: want}) {
+			t.Errorf("Report = %+v, want %s for %v", got, next, want)
+		}
+	}
+}
+
+func TestBlockageToMember(t *testing.T) {
+	long, short := Blockage{Of: LargePackets, For: time.Minute}, Blockage{Of: LargePackets, For: time.Second}
+	blocked := MemberLink{To: "h2", State: LinkUp, Blockage: long}
+	for situation, tt := range map[string]struct {
+		second MemberLink
+		want   Blockage
+	}{
+		"the second link works":      {MemberLink{To: "h2", State: LinkUp}, Blockage{}},
+		"it was blocked later":       {MemberLink{To: "h2", State: LinkUp, Blockage: short}, short},
+		"it is down":                 {MemberLink{To: "h2", State: LinkDown}, long},
+		"it leads to another member": {MemberLink{To: "h3", State: LinkUp}, long},
+	} {
+		if got := (Report{MemberLinks: []MemberLink{blocked, tt.second}}).BlockageToMember("h2"); got != tt.want {
+			t.Errorf("%s: BlockageToMember = %+v, want %+v", situation, got, tt.want)
+		}
+	}
+}
+
+func TestBlockageToServer(t *testing.T) {
+	server := &Backend{Name: "h2", Agent: "m2", Address: "10.0.0.2:5432"}
+	packets, rejected := Blockage{Of: LargePackets, For: time.Minute}, Blockage{Of: RejectedConnection, For: time.Second}
+	ended := Blockage{Of: LargePackets, For: time.Minute, Ago: time.Second}
+	link := func(to, host string, b Blockage) MemberLink {
+		return MemberLink{To: to, Address: host + ":9000", State: LinkUp, Blockage: b}
+	}
+	own := func(b Blockage) []MemberLink { return []MemberLink{link("m2", "10.0.0.2", b)} }
+	failed := func(backend, address string) []ProbeResult {
+		return []ProbeResult{{Backend: backend, Address: address, Evidence: Evidence{Blockage: rejected}}}
+	}
+	for situation, tt := range map[string]struct {
+		links  []MemberLink
+		probes []ProbeResult
+		want   Blockage
+	}{
+		"large packets and connections fail":  {own(packets), failed("h2", server.Address), packets},
+		"large packets pass again":            {own(ended), failed("h2", server.Address), rejected},
+		"everything works again":              {own(ended), nil, ended},
+		"only the member rejects connections": {own(rejected), nil, Blockage{}},
+		"only another network works":          {append([]MemberLink{link("m2", "10.1.0.2", Blockage{})}, own(packets)...), nil, packets},
+		"another member is on the same host":  {[]MemberLink{link("m3", "10.0.0.2", packets)}, nil, Blockage{}},
+		"the probe went to an old address":    {nil, failed("h2", "10.0.0.9:5432"), Blockage{}},
+		"it was that of another backend":      {nil, failed("h3", server.Address), Blockage{}},
+	} {
+		if got := (Report{MemberLinks: tt.links, Probes: tt.probes}).BlockageToServer(server); got != tt.want {
+			t.Errorf("%s: BlockageToServer = %+v, want %+v", situation, got, tt.want)
+		}
+	}
+}

@@ -77,3 +77,20 @@ func TestTextOfEnums(t *testing.T) {
 		}
 	}
 }
+
+func TestSupersedes(t *testing.T) {
+	old := Observation{Role: RolePrimary, SystemID: 7, Timeline: 3}
+	for situation, tt := range map[string]struct {
+		o    Observation
+		want bool
+	}{
+		"a primary on a newer timeline":  {Observation{Role: RolePrimary, SystemID: 7, Timeline: 4}, true},
+		"a standby on that timeline":     {Observation{Role: RoleStandby, SystemID: 7, Timeline: 4}, false},
+		"the primary of another cluster": {Observation{Role: RolePrimary, SystemID: 8, Timeline: 4}, false},
+		"a primary on the same timeline": {old, false},
+	} {
+		if got := tt.o.Supersedes(old); got != tt.want {
+			t.Errorf("%s: Supersedes = %t, want %t", situation, got, tt.want)
+		}
+	}
+}

@@ -7,6 +7,32 @@
 #   operand: 'b != nil'
 #   condition: 'b != nil && b.Name == s.Primary'
 #   argument: Why no state and no command can make the operand decide.
+- package: internal/cluster
+  function: edit.abandon
+  operand: 'e.Operation.Phase != PhasePromote'
+  condition: 'e.Operation == nil || e.Operation.Phase != PhasePromote || e.Operation.Candidate != b.Name'
+  argument: Candidate is empty in every other phase, and no backend has an empty name. State.check enforces both.
+- package: internal/cluster
+  function: edit.recordDiskChange
+  operand: 'err != nil'
+  condition: 'err != nil || unchanged'
+  argument: With an error, Rejoin and Rely return the record as it was, so unchanged is true.
+- package: internal/cluster
+  function: edit.chooseSyncStandbys
+  operand: is
+  condition: 'was && is && e.Guarantee.Rule.Method != next.Rule.Method'
+  argument: A standby that was listed and is not listed anymore gets a new time anyway, because was differs from is.
+- package: internal/cluster
+  function: edit.withdrawAcceptedLoss
+  operand: 'e.Guarantee.Accepted != ""'
+  condition: 'e.Guarantee != nil && e.Guarantee.Accepted != ""'
+  argument: Without an accepted loss, the block would replace the Guarantee with an equal copy.
+- package: internal/cluster
+  function: BlockageWatch.Report
+  operand: 'w.of != ""'
+  condition: 'w.of != "" && now.Sub(w.until) < blockageMemory'
+  argument: Before the first failed check, until is the zero time, which is long past. The operand states that there is nothing to remember.
+
 - package: internal/joining/founding
   function: View.found
   operand: 'own.Founder != v.Own.Address'
