@@ -795,7 +795,7 @@ suites:
   - name: mutations
     about: whether the tests of the safety decisions notice the absence of 100 drawn conditions
     stage: search
-    takes: 2m
+    takes: 1m
     steps:
       - shell: go run ./test/mutations -seed $RUN_SEED
 
