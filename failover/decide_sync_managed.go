@@ -281,7 +281,7 @@ func (p *pass) syncStandbysFor(candidate string) *cluster.Chosen {
 			available = append(available, b.Name)
 		}
 	}
-	if o := p.state.Operation; o != nil && o.Kind == cluster.Switchover {
+	if o := p.state.Operation; o.Is(cluster.Switchover) {
 		// In a switchover the old primary counts as available, because it will rejoin as a standby shortly.
 		if old := p.state.Backend(o.Old); p.agentReport(old) != nil && p.mayConfirm(old) && !slices.Contains(available, o.Old) {
 			available = append(available, o.Old)

@@ -153,3 +153,33 @@
   operand: 'l != nil'
   condition: 'waiting && l != nil && l.down'
   argument: Only a backend can be waiting, and Decide builds a view for each one after it has adopted the configuration. The operand guards the pointer.
+- package: failover
+  function: manageSyncStandbys
+  operand: 'rule.OtherSite'
+  condition: 'rule.OtherSite && !p.state.HasSites()'
+  argument: The block only clears that field in a copy of the rule. The operand names the setting that has to wait for the sites.
+- package: failover
+  function: manageSyncStandbys
+  operand: '!chosen.Is(g)'
+  condition: '!chosen.Is(g) && g.Enforced()'
+  argument: If the choice is unchanged and in effect, no later case applies either. The operand makes the name replacesEnforced true.
+- package: failover
+  function: manageSyncStandbys
+  operand: '!g.InForce'
+  condition: '!g.InForce && p.provenInEffect(g, l)'
+  argument: Apply changes nothing for a choice that is already in effect, so propose would drop the command.
+- package: failover
+  function: pass.commitsAtRisk
+  operand: 'why == ""'
+  condition: 'why == "" || slices.ContainsFunc(reported, func(c candidate) bool { return c.name == old }) || p.standbyHasAllWAL(p.state.Backend(old))'
+  argument: Both branches then return "". The operand states the usual case before its two exceptions.
+- package: failover
+  function: renameStandbys
+  operand: 'g.PlainNames'
+  condition: 'g.PlainNames && l.Renamed'
+  argument: Without plain names, Apply changes nothing for a command without a token, so propose would drop it.
+- package: failover
+  function: manageLogicalSlots
+  operand: 'len(old.Slots) > 0'
+  condition: '!p.managed() && len(old.Slots) > 0'
+  argument: A record without slots has only a mode, an ID and losses. The case would propose an equal record, which propose drops.
