@@ -37,7 +37,7 @@ func (p *pass) nextHolder(a cluster.Address) (next, why string) {
 	}
 	next = p.fittest(a.Address)
 	gone := a.Holder != "" && !p.available(a.Holder)
-	removed := gone && p.state.Epoch > 0 && !slices.Contains(p.in.Voters, a.Holder)
+	removed := gone && !slices.Contains(p.in.Voters, a.Holder)
 	switch {
 	case !gone && p.inSameCut(a, next):
 	case next != "" || removed:
@@ -148,7 +148,7 @@ func (p *pass) cutFromPrimary(member string, wait time.Duration) bool {
 		return false
 	}
 	l := p.views[b.Name]
-	if l == nil || l.reached < p.majority() || !slices.Contains(l.failed, member) {
+	if !slices.Contains(l.failed, member) {
 		return false
 	}
 	own := l.probes[slices.IndexFunc(l.probes, func(s *memberProbe) bool { return s.member == member })]

@@ -91,7 +91,7 @@ func (p *pass) writeStatus() (g writeGap, failing, proven bool) {
 				g.silent = next == a.Holder
 			}
 			gaps = append(gaps, g)
-		} else if r, ok := p.in.Reports[a.Holder]; ok && p.in.present(a.Holder) {
+		} else if r, ok := p.in.Reports[a.Holder]; ok {
 			// A recent commit proves nothing if the member's next write probe has been running for a whole
 			// tick, because that probe may be hanging.
 			committed := r.CommittedAfter(p.in.Now.Add(-timing.RecentCommit)) && r.Outcome.Probing < tick
