@@ -183,3 +183,23 @@
   operand: 'len(old.Slots) > 0'
   condition: '!p.managed() && len(old.Slots) > 0'
   argument: A record without slots has only a mode, an ID and losses. The case would propose an equal record, which propose drops.
+
+- package: failover
+  function: pass.whyCannotHold
+  operand: 'why != nil'
+  condition: 'why != nil && p.in.Now.Sub(since) >= max(timing.OutageAfter, wait)'
+  argument: Without a cause, Reports.Unreached returns the current time. The operand keeps the rule from relying on that.
+- package: failover
+  function: pass.writeStatus
+  operand: 'a.Address != ""'
+  condition: 'g.silent && a.Address != ""'
+  argument: >-
+    No member is fit for an empty address, and the member of such a path is available, so nextHolder would return that
+    member. The operand states that only a virtual IP can move.
+- package: failover
+  function: pass.keepsAfterPromotion
+  operand: 'holder.reads.StandbysOnly'
+  condition: 'best == nil && holder.reads.StandbysOnly'
+  argument: >-
+    The result matters only for a holder on the primary's host. Without StandbysOnly, that holder is itself fit, so best is not nil.
+    The operand names the reason why the virtual IP must be unassigned.
