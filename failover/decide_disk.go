@@ -14,7 +14,7 @@ import (
 
 // otherHost returns the backend with which b shares a DRBD disk, or nil if b is not on a DRBD disk.
 func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
-	if b == nil || !p.state.OnDisk(b.Name) {
+	if !p.state.OnDisk(b.Name) {
 		return nil
 	}
 	return p.state.Backend(p.state.Disk.Other(b.Name))
@@ -255,7 +255,7 @@ func (p *pass) hasNoServer(b *cluster.Backend) bool {
 // markPassiveHosts sets the status of a DRBD host that does not own the disk to waiting, because it has no
 // server to probe.
 func markPassiveHosts(p *pass) {
-	if p.state.Operation != nil || p.state.Disk == nil {
+	if p.state.Operation != nil {
 		return
 	}
 	for _, b := range p.activeBackends() {

@@ -74,7 +74,7 @@ func clearDemotedPrimary(p *pass) {
 	if !ok || o.Role != cluster.RoleStandby || p.resumesFromFence(b) {
 		return
 	}
-	probedWhileFenced := !p.in.Known.Resumed.IsZero() && o.At.Add(-o.ProbeDuration).Before(p.in.Known.Resumed)
+	probedWhileFenced := o.At.Add(-o.ProbeDuration).Before(p.in.Known.Resumed)
 	if probedWhileFenced && p.agentReport(b).ServerIs(cluster.ServerPrimary) {
 		// The probe is outdated. It ran while the server was fenced and thus a standby, but the server is the
 		// primary again now.
@@ -334,7 +334,7 @@ func markStandbysUp(p *pass) {
 		if b.Rebuild || p.state.Restarting(b.Name) || readByOperator {
 			continue
 		}
-		if b.Status == cluster.StatusUp || p.followsPrimary(b, o) {
+		if p.followsPrimary(b, o) {
 			p.setStatus(b, cluster.StatusUp, "it responds")
 		}
 	}
