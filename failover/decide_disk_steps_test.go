@@ -87,13 +87,15 @@ func TestDiskOwnerIsChosen(t *testing.T) {
 	})
 }
 
-func TestWhenDiskSwitchoverContinues(t *testing.T) {
+func TestWhyDiskSwitchoverIsAborted(t *testing.T) {
+	const behind = "the disk of h2 lacks commits that were acknowledged"
 	draining := stepScene{}.onDisk().during(cluster.Switchover, cluster.PhaseDrain)
-	checkStepRule(t, func(p *pass) bool { return p.whyNoDiskSwitchover(p.state.Operation, time.Second) == "" }, []stepCase[bool]{
-		{"both hosts are ready", draining, true},
-		{"the target's disk has just fallen behind", draining.phaseFor(0).diskBehind(), false},
-		{"the target's agent does not report", draining.agent("h2"), false},
-		{"it still has time to report", draining.agent("h2").phaseFor(0), true},
+	checkStepRule(t, func(p *pass) string { return p.whyNoDiskSwitchover(p.state.Operation, time.Second) }, []stepCase[string]{
+		{"both hosts are ready", draining, ""},
+		{"the target's disk has just fallen behind", draining.phaseFor(0).diskBehind(), behind},
+		{"it is behind, and the owner's agent does not report", draining.diskBehind().agent("h1"), behind},
+		{"the target's agent does not report", draining.agent("h2"), "the agent of h2 does not report"},
+		{"it still has time to report", draining.agent("h2").phaseFor(0), ""},
 	})
 }
 
@@ -156,6 +158,7 @@ func TestSplitDiskIsReported(t *testing.T) {
 		{"the other disk is not reported", split.agent("h2 stopped"), false},
 		{"the split is known, and the other disk is not reported", known.agent("h2 stopped"), true},
 		{"the split is known, and the primary's disk is not reported", known.agent("h1"), true},
+		{"the split was known, but the server has left DRBD", stepScene{}.problem(cluster.ProblemSplitBrain, "h1"), false},
 		{"the other host's writes were discarded", known.agent("h2 stopped copy=1"), false},
 		{"the hosts are connected again", known.agentDetail("h1", connected).agentDetail("h2", connected), false},
 	})

@@ -72,7 +72,9 @@ func TestRestoredCandidatesAreRemoved(t *testing.T) {
 
 func TestUncheckedRestartMayHaveLostData(t *testing.T) {
 	blind := stepScene{}.probe("h1 primary origin=1").agentDetail("h1", func(l *cluster.Local) { l.Comparison.Blind = true })
-	checkStepRule(t, func(p *pass) bool { return p.whyLossUnknown(&cluster.Outage{Since: testStart.Add(-time.Minute)}) != nil }, []stepCase[bool]{
+	checkStepRule(t, func(p *pass) bool {
+		return p.whyLossUnknown(&cluster.Outage{Since: testStart.Add(-time.Minute)}) != nil
+	}, []stepCase[bool]{
 		{"the primary has restarted without a comparison", blind, true},
 		{"that was before the outage", blind.probeDetail("h1", func(v *cluster.ProbeResult) { v.PostmasterAt = testStart.Add(-time.Hour) }), false},
 		{"it was compared with a standby", blind.agent("h1 primary"), false},

@@ -203,3 +203,119 @@
   argument: >-
     The result matters only for a holder on the primary's host. Without StandbysOnly, that holder is itself fit, so best is not nil.
     The operand names the reason why the virtual IP must be unassigned.
+
+- package: failover
+  function: pass.fallbackStandby
+  operand: 'b != nil'
+  condition: 'b != nil && p.mayBecomePrimary(b)'
+  argument: Without a backend, the function returns nil either way.
+- package: failover
+  function: pass.hasFollower
+  operand: 'ok'
+  condition: 'ok && p.seenAsStandby(o) && streamsOn(o, timeline)'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: pass.inDoubt
+  operand: 'probed'
+  condition: 'probed && o.Alive'
+  argument: The observation of a backend without a recent probe is empty, so it is not alive.
+- package: failover
+  function: pass.aheadOfPrimary
+  operand: 'ok'
+  condition: 'ok && b.Status == cluster.StatusUp && o.Role == cluster.RoleStandby'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: followPrimaryAlias
+  operand: '!ok'
+  condition: '!ok || !id.is(o)'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: pass.needsAdoption
+  operand: 'ok'
+  condition: 'ok && o.Role == cluster.RolePrimary && b.Name != p.state.Primary'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: pass.needsAdoption
+  operand: 'ok'
+  condition: 'ok && newer.Supersedes(o)'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: followOnlyWriter
+  operand: 'ready'
+  condition: 'ready && p.seenAsPrimary(o) && last.Status != cluster.StatusDetached'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: followPatroni
+  operand: 'ok'
+  condition: 'ok && o.Role == cluster.RolePrimary && slices.Contains(v.leaders, b.Name)'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: followPatroni
+  operand: 'p.state.Primary != ""'
+  condition: 'v.known && p.state.Primary != "" && !slices.Contains(v.leaders, p.state.Primary)'
+  argument: Apply changes nothing if there is no primary to clear, and propose drops such a command.
+- package: failover
+  function: recordTimelineHistory
+  operand: 'len(p.state.History) > 0'
+  condition: 'len(p.state.History) > 0 || p.state.Operation != nil'
+  argument: Apply keeps a recorded history when it adopts the primary again, and propose drops a command that changes nothing.
+- package: failover
+  function: recordTimelineHistory
+  operand: 'len(l.History) == 0'
+  condition: '!l.IsPrimaryOn(p.state.Timeline) || len(l.History) == 0 || b.Status != cluster.StatusUp'
+  argument: Adopting the primary again without a history changes nothing, and propose drops such a command.
+- package: failover
+  function: finishRebuilds
+  operand: 'ok'
+  condition: 'ok && p.seenAsStandby(o) && o.Streaming'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: raiseFormat
+  operand: '!ok'
+  condition: '!ok || !p.in.present(v)'
+  argument: A missing report has level 0, which is never above the recorded one.
+- package: failover
+  function: raiseFormat
+  operand: 'level > p.state.Format'
+  condition: 'len(p.in.Voters) > 0 && level > p.state.Format'
+  argument: Apply never lowers the level, and propose drops a command that changes nothing.
+- package: failover
+  function: clearDemotedPrimary
+  operand: '!ok'
+  condition: '!ok || o.Role != cluster.RoleStandby || p.resumesFromFence(b)'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: clearPrimaryWithOtherData
+  operand: '!ok'
+  condition: '!ok || o.Role != cluster.RolePrimary || p.state.Operation != nil'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: adoptNewTimeline
+  operand: 'ok'
+  condition: 'ok && p.seenAsPrimary(o) && o.Timeline > p.state.Timeline'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: pass.formerPrimaryRuns
+  operand: 'ok'
+  condition: 'ok && p.seenAsPrimary(o) && o.Timeline >= p.state.Timeline'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: pass.startsUp
+  operand: 'ok'
+  condition: 'ok && o.Alive && !o.Ready'
+  argument: The observation of a backend without a recent probe is empty, so it is not alive.
+- package: failover
+  function: quarantineFalsePrimaries
+  operand: 'ok'
+  condition: 'ok && o.Role == cluster.RolePrimary && !p.notRunningAsPrimary(b)'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: quarantineStandbysAhead
+  operand: 'ok'
+  condition: 'ok && p.onNewerTimeline(o) && p.state.Operation == nil'
+  argument: A probe that has not run its query has no role.
+- package: failover
+  function: markStandbysUp
+  operand: '!ok'
+  condition: '!ok || !p.seenAsStandby(o) || p.onNewerTimeline(o)'
+  argument: A probe that has not run its query has no role.
