@@ -104,9 +104,6 @@ func (s *Server) authenticateTLS(r *http.Request, state tls.ConnectionState) (st
 	return "the token", nil
 }
 
-// HasToken reports whether an operator token is configured.
-func (s *Server) HasToken() bool { return s.token.IsSet() }
-
 // ShowsToken reports whether a request carries the operator token. See Token.ShownBy.
 func (s *Server) ShowsToken(r *http.Request) bool { return s.token.ShownBy(r) }
 

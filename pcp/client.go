@@ -254,39 +254,19 @@ func (c *Client) send(ctx context.Context, method, path string, payload any) (*h
 		return nil, fmt.Errorf("%s returned HTTP status %s", c.server, res.Status)
 	}
 	if res.StatusCode == http.StatusNotFound {
-		return nil, unknownRequestError{errors.New(oneLine(l.Error))}
+		return nil, fmt.Errorf("%w that does not support the request %s /v1/%s; upgrade and restart pgproxy on its host", errEarlierRelease, method, path)
 	}
-	if option := laterOptions[strings.TrimPrefix(l.Error, unknownField)]; option != "" {
-		return nil, fmt.Errorf("this member runs an earlier release that does not support %s; nothing was changed", option)
+	if field, ok := strings.CutPrefix(l.Error, unknownField); ok {
+		return nil, fmt.Errorf("%w that does not support the option %s; nothing was changed", errEarlierRelease, oneLine(field))
 	}
 	return nil, errors.New(oneLine(l.Error))
 }
 
+// errEarlierRelease means that the member does not know a route or a field of a request.
+var errEarlierRelease = errors.New("this member runs an earlier release")
+
 // unknownField begins the error with which a member rejects a field of a later release. The quoted name follows.
 const unknownField = "the request is malformed: json: unknown field "
-
-// laterOptions maps the quoted names of such fields to their options.
-var laterOptions = map[string]string{
-	`"wait_seconds"`: "--wait", `"lose_slots"`: "--lose-slots", `"accept_pause"`: "--accept-pause", `"host_off"`: "--host-is-off",
-	`"accept_defects"`: "--accept-defects", `"if_needed"`: "--if-needed", `"dry_run"`: "--dry-run", `"node"`: "the restart of one server", `"keep_primary"`: "--keep-primary",
-}
-
-// unknownRequestError means that a member of an earlier release does not have a request. It stands for HTTP status
-// 404, and for the response to a forwarded request with an unknown verb.
-type unknownRequestError struct{ error }
-
-func (e unknownRequestError) Unwrap() error { return e.error }
-
-func isUnknownRequest(err error) bool {
-	_, unknown := errors.AsType[unknownRequestError](err)
-	return unknown
-}
-
-// isUnknownField reports whether a member rejected a request because of an unknown JSON field, as members of
-// earlier releases do.
-func isUnknownField(err error) bool {
-	return err != nil && strings.HasPrefix(err.Error(), unknownField)
-}
 
 // stream sends a request, calls fn for each item of the streamed response, and returns the final message.
 func stream[T any](ctx context.Context, c *Client, method, path string, body any, fn func(T) error) (string, error) {

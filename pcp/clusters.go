@@ -78,7 +78,7 @@ func (s *Server) clusters(_ context.Context, r *request) error {
 // names if the member's configuration has no clusters section, or if the member is a witness.
 func (c *Client) Clusters(ctx context.Context) (names []string, err error) {
 	header, err := c.fetch(ctx, http.MethodGet, "clusters", nil, &names)
-	if isUnknownRequest(err) || parseCutOff(header) != nil { // an earlier release has one cluster, and the names are never stale
+	if parseCutOff(header) != nil { // the names are never stale
 		err = nil
 	}
 	return names, err

@@ -420,7 +420,7 @@ func (s *Server) moveAddress(ctx context.Context, r *request) error {
 const MaxMoveDrain = 15 * time.Second
 
 // drainAddress asks the holder of a virtual IP to let the transactions on it finish. It ignores errors, because
-// the address must also move if the holder is unreachable or runs an earlier release.
+// the address must also move if the holder is unreachable.
 func (s *Server) drainAddress(ctx context.Context, a cluster.Address) {
 	if s.deps.DrainAddress == nil {
 		return

@@ -63,11 +63,7 @@ type ConfigChange struct {
 // applied the change. It works only on the Unix socket.
 func (c *Client) ChangeConfig(ctx context.Context, change ConfigChange, fn func(Event) error) (string, error) {
 	change.IfNeeded = change.IfNeeded || c.ifNeeded
-	done, err := stream(ctx, c, http.MethodPost, "config/shared", change, fn)
-	if isUnknownRequest(err) {
-		err = errNoConfigCommands
-	}
-	return done, err
+	return stream(ctx, c, http.MethodPost, "config/shared", change, fn)
 }
 
 // onSocket reports whether the request has come through the Unix socket.
@@ -85,9 +81,7 @@ func (s *Server) changeConfig(ctx context.Context, r *request) error {
 	case err != nil:
 		return err
 	case s.deps.Shared == nil:
-		return errNoConfigCommands
-	case s.deps.Cluster.State().Format < cluster.Release110:
-		return conflict("a shared configuration requires all members to run release 1.1.0 or later; see pgproxy watchdog")
+		return errNoShared
 	}
 	reports, err := s.deps.awaitReports(ctx)
 	if err != nil {
@@ -99,19 +93,6 @@ func (s *Server) changeConfig(ctx context.Context, r *request) error {
 	}
 	if len(next.Changed) == 0 {
 		return r.out.endUnchanged("the shared configuration already has these values; nothing was changed")
-	}
-	// An absent member of an earlier release would not object, and could not apply the configuration when it returns.
-	for _, k := range []struct {
-		key, release string
-		level        int
-	}{
-		{"failover.tolerance", "1.3.0", cluster.Release130},
-		{"failover.restart_after_update", "1.3.0", cluster.Release130},
-		{"failover.max_loss", "1.5.0", cluster.Release150},
-	} {
-		if _, set := next.Values[k.key]; set && s.deps.Cluster.State().Format < k.level {
-			return conflict("%s requires all members to run release %s or later; see pgproxy watchdog", k.key, k.release)
-		}
 	}
 	if err := s.checkEverywhere(ctx, r, next); err != nil {
 		return conflict("%v; nothing was changed", err)
@@ -236,9 +217,7 @@ func (d *Deps) askShared(ctx context.Context, member, verb string, doc *cluster.
 	}
 	ctx, cancel := context.WithTimeout(ctx, sharedStepTimeout+time.Second)
 	defer cancel()
-	if err := d.callMember(ctx, member, verb, doc, &v); verb == parseSharedVerb && isUnknownRequest(err) {
-		v.Error = "its member runs an earlier release, which cannot check the settings in a dry run"
-	} else if err != nil {
+	if err := d.callMember(ctx, member, verb, doc, &v); err != nil {
 		v.Error = "it does not respond: " + err.Error()
 	}
 	return v

@@ -3,7 +3,6 @@ package pcp
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -59,9 +58,7 @@ func (d *Deps) DescribeMember(ctx context.Context, member string) (h cluster.Hos
 	}
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout+time.Second)
 	defer cancel()
-	if err = d.callMember(ctx, member, describeVerb, nil, &h); isUnknownRequest(err) {
-		err = errOldRelease
-	}
+	err = d.callMember(ctx, member, describeVerb, nil, &h)
 	return h, err
 }
 
@@ -297,15 +294,9 @@ func (s *Server) sendChanges(ctx context.Context, r *request, node string) error
 	return nil
 }
 
-// errNoConfigCommands is returned for a member that does not have the routes below /v1/config/.
-var errNoConfigCommands = errors.New("this member runs an earlier release that has no config commands")
-
 // ConfigDiff returns what differs between the hosts.
 func (c *Client) ConfigDiff(ctx context.Context) (diff ConfigDiff, err error) {
-	if err = c.get(ctx, "config/diff", &diff); isUnknownRequest(err) {
-		err = errNoConfigCommands
-	}
-	return diff, err
+	return diff, c.get(ctx, "config/diff", &diff)
 }
 
 // PlanPromote returns a sentence for each change that clients would see after a switchover to node.

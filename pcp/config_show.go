@@ -3,6 +3,7 @@ package pcp
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"regexp"
 	"slices"
@@ -135,15 +136,15 @@ func (v *SharedValue) addHost(member, name string, h cluster.HostConfiguration, 
 // showConfig responds with the shared configuration.
 func (s *Server) showConfig(ctx context.Context, r *request) error {
 	if s.deps.Shared == nil {
-		return errNoConfigCommands
+		return errNoShared
 	}
 	return r.out.value(s.deps.sharedConfig(ctx, s.deps.Shared.Current(), r.onSocket()))
 }
 
+// errNoShared is the error of a Server without Deps.Shared.
+var errNoShared = errors.New("this member has no shared configuration")
+
 // SharedConfig returns the shared configuration.
 func (c *Client) SharedConfig(ctx context.Context) (shared SharedConfig, err error) {
-	if err = c.get(ctx, "config/shared", &shared); isUnknownRequest(err) {
-		err = errNoConfigCommands
-	}
-	return shared, err
+	return shared, c.get(ctx, "config/shared", &shared)
 }

@@ -2,7 +2,6 @@ package pcp
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"regexp"
@@ -60,17 +59,6 @@ func newEvent(e cluster.Event) Event {
 	}
 	v.By = operatorOf(e.Cause, e.Reason)
 	return v
-}
-
-// completed returns e with its structured fields, such as Kind and Reason, filled in. Members that run the
-// first pgproxy release send only the text, so the fields are then parsed from it.
-func (e Event) completed() Event {
-	if e.Kind != "" {
-		return e
-	}
-	known := cluster.ParseEvent(e.Text)
-	known.At, known.Epoch, known.Backend = e.At, e.Epoch, e.Backend
-	return newEvent(known)
 }
 
 // operatorOf returns the operator who ordered an entry of the cluster state, or "" if none did.
@@ -178,25 +166,17 @@ func history(s *cluster.State) []Change {
 
 // Events returns the most recent events, oldest first.
 func (c *Client) Events(ctx context.Context) (all []Event, err error) {
-	err = c.get(ctx, "events", &all)
-	for i := range all {
-		all[i] = all[i].completed()
-	}
-	return all, err
+	return all, c.get(ctx, "events", &all)
 }
 
 // FollowEvents calls fn with the most recent events and then with each new one. It returns when ctx is
 // canceled, fn fails, the server stops or the connection is lost.
 func (c *Client) FollowEvents(ctx context.Context, fn func(Event) error) error {
-	_, err := stream(ctx, c, http.MethodGet, "events?follow=1", nil, func(e Event) error { return fn(e.completed()) })
+	_, err := stream(ctx, c, http.MethodGet, "events?follow=1", nil, fn)
 	return err
 }
 
 // History returns the changes of primary and the outages, oldest first.
 func (c *Client) History(ctx context.Context) (all []Change, err error) {
-	err = c.get(ctx, "history", &all)
-	if isUnknownRequest(err) {
-		err = errors.New("this member runs an earlier release that keeps no history; use pgproxy events instead")
-	}
-	return all, err
+	return all, c.get(ctx, "history", &all)
 }

@@ -1,58 +1,23 @@
 package pcp
 
 import (
-	"cmp"
-	"os"
-	"regexp"
-	"strings"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestManualEvents checks that the manual explains every kind of event and quotes its current text.
-func TestManualEvents(t *testing.T) {
-	manual, err := os.ReadFile("../docs/problems.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, table, ok := strings.Cut(string(manual), "\n| event | kind | meaning |\n|---|---|---|\n")
-	table, _, _ = strings.Cut(table, "\n\n")
-	explained := map[string]bool{"unknown": true, "trouble": true, "trouble_over": true} // explained below the table
-	example := strings.NewReplacer("address A", "address 10.77.0.100/24", " M", " h1", "N", "3", "...", "h2")
-	for row := range strings.Lines(table) {
-		events, _, _ := strings.Cut(strings.TrimPrefix(row, "| "), " | ")
-		for _, text := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(events, -1) {
-			e := cluster.ParseEvent(example.Replace(text[1]))
-			if explained[e.Kind.String()] = true; e.Kind == cluster.EventTrouble || e.Text() != example.Replace(text[1]) {
-				t.Errorf("the manual promises the event %q, which is %+v", text[1], e)
-			}
-		}
-	}
-	for kind := cluster.EventUnknown; kind == cluster.EventUnknown || kind.String() != "unknown"; kind++ {
-		if !explained[kind.String()] {
-			t.Errorf("the manual does not explain %s", kind)
-		}
-	}
-	if !ok {
-		t.Error("the manual has no table of events")
-	}
-}
-
-// TestEventFields checks that the structured fields of an event are filled in even if a member of the first
-// release sent only its text.
+// TestEventFields checks the structured fields of an event. An event of an early release names its operator only in the reason.
 func TestEventFields(t *testing.T) {
-	const notStreaming = "the standby does not stream from h1; check its server log" // the current wording
-	for text, want := range map[string]Event{
-		"switchover begins: ordered by anna":           {Kind: "switchover_begins", Reason: "ordered by anna", By: "anna"},
-		"primary on timeline 3":                        {Kind: "primary"},
-		"slow: its disk is busy":                       {Kind: "trouble", Problem: "slow", Reason: "slow: its disk is busy"},
-		"it does not stream from h1; its log says why": {Kind: "trouble", Problem: "not_streaming", Reason: notStreaming, Text: notStreaming},
-		"streams again":                                {Kind: "trouble_over", Problem: "not_streaming"},
+	const notStreaming = "the standby does not stream from h1; check its server log"
+	for e, want := range map[cluster.Event]Event{
+		{Kind: cluster.EventSwitchoverBegins, Reason: "ordered by anna"}:                 {Kind: "switchover_begins", Reason: "ordered by anna", By: "anna", Text: "switchover begins: ordered by anna"},
+		{Kind: cluster.EventPrimary, Detail: "3"}:                                        {Kind: "primary", Text: "primary on timeline 3"},
+		{Kind: cluster.EventTrouble, Problem: cluster.ProblemNotStreaming, Detail: "h1"}: {Kind: "trouble", Problem: "not_streaming", Reason: notStreaming, Text: notStreaming},
+		{Kind: cluster.EventTroubleOver, Problem: cluster.ProblemNotStreaming}:           {Kind: "trouble_over", Problem: "not_streaming", Text: "streams again"},
 	} {
-		want.Backend, want.Node, want.Text = "h1", "h1", cmp.Or(want.Text, text)
-		if got := (Event{Backend: "h1", Text: text}).completed(); got != want || got.completed() != got {
-			t.Errorf("%q is %+v", text, got)
+		e.Backend, want.Backend, want.Node = "h1", "h1", "h1"
+		if got := newEvent(e); got != want {
+			t.Errorf("newEvent(%+v) = %+v, want %+v", e, got, want)
 		}
 	}
 }

@@ -14,7 +14,7 @@ type FailoverCheck struct {
 	MayLoseCommits bool       `json:"may_lose_commits"`
 	Checked        *time.Time `json:"checked"` // the last check of To
 	Text           string     `json:"text"`    // the answer and its reason, as a sentence without Checked
-	// LastSuccess is when the last recorded failover or switchover succeeded. It is absent before release 1.5.0.
+	// LastSuccess is when the last recorded failover or switchover succeeded.
 	LastSuccess *time.Time `json:"last_success"`
 }
 

@@ -16,19 +16,16 @@ import (
 )
 
 // absentHeader is the response header that lists the members missing from an ?all=1 response. Its value is a
-// JSON object that maps each member to the reason. Members that run the first pgproxy release never send it.
+// JSON object that maps each member to the reason.
 const absentHeader = "Pgproxy-Absent"
 
 // Partial is the error that accompanies a cluster-wide result from which some members are missing.
 type Partial struct {
 	Absent map[string]string // reason for the absence, by member name
-	Alone  bool              // true if the member runs an earlier release and returned only its own data
+	Alone  bool              // always false, because every supported release queries the other members
 }
 
 func (p *Partial) Error() string {
-	if p.Alone {
-		return "the list is incomplete: this member runs an earlier release and cannot query the other members"
-	}
 	var all []string
 	for _, member := range slices.Sorted(maps.Keys(p.Absent)) {
 		all = append(all, member+" ("+p.Absent[member]+")")
@@ -40,16 +37,13 @@ func (p *Partial) Error() string {
 // members.
 func parsePartial(h http.Header) *Partial {
 	p := &Partial{}
-	switch {
-	case json.Unmarshal([]byte(h.Get(absentHeader)), &p.Absent) != nil:
-		p.Alone = true
-	case len(p.Absent) == 0:
+	if json.Unmarshal([]byte(h.Get(absentHeader)), &p.Absent) != nil || len(p.Absent) == 0 {
 		return nil
 	}
 	return p
 }
 
-// errOldRelease is the reason for skipping a member whose release cannot handle forwarded requests.
+// errOldRelease means that another member does not know a forwarded request.
 var errOldRelease = errors.New("the member runs an earlier release")
 
 // otherMembers returns the other members that serve clients, by name. The map value is nil if the member can
@@ -65,8 +59,6 @@ func (d *Deps) otherMembers(ctx context.Context) map[string]error {
 			all[m.Name] = errors.New("the leader does not respond")
 		case !reported:
 			all[m.Name] = errors.New("the member has not reported to the leader recently")
-		case r.Format < cluster.Release020:
-			all[m.Name] = errOldRelease
 		default:
 			all[m.Name] = nil
 		}
@@ -103,17 +95,17 @@ func gather[T any](ctx context.Context, d *Deps, verb string) (found map[string]
 // because the members of all releases recognize it.
 func unknownVerb(verb string) error { return fmt.Errorf("unknown request %q", verb) }
 
-// callMember forwards a request to another member and decodes the response into result. It returns an
-// unknownRequestError if the member's release does not have the request.
+// callMember forwards a request to another member and decodes the response into result. It returns
+// errOldRelease if the member's release does not have the request.
 func (d *Deps) callMember(ctx context.Context, member, verb string, payload, result any) error {
 	data, err := json.Marshal(payload)
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
 	if data, err = d.Operate(ctx, member, verb, data); err != nil {
-		// Earlier releases send no code with this error. The text follows the name of the member.
+		// This error has no code. Its text follows the name of the member.
 		if strings.HasSuffix(err.Error(), unknownVerb(verb).Error()) {
-			return unknownRequestError{err}
+			return errOldRelease
 		}
 		return err
 	}
@@ -146,9 +138,7 @@ func askAgent[T any](ctx context.Context, d *Deps, member, verb string, local fu
 	if member == d.Member {
 		return local(ctx)
 	}
-	if err = d.callMember(ctx, member, verb, nil, &result); isUnknownRequest(err) {
-		err = errOldRelease
-	}
+	err = d.callMember(ctx, member, verb, nil, &result)
 	return result, err
 }
 

@@ -44,21 +44,6 @@ func TestClientsOfAllMembers(t *testing.T) {
 	}
 }
 
-// TestClientsInAMixedCluster checks that no request is forwarded to a member of the first release, and that
-// such a member returns only its own sessions.
-func TestClientsInAMixedCluster(t *testing.T) {
-	f := newFixture(t)
-	f.mu.earlier = "h2"
-	f.start()
-	_, err := f.client().Sessions(t.Context())
-	if partial, ok := errors.AsType[*Partial](err); !ok || partial.Absent["h2"] != errOldRelease.Error() {
-		t.Errorf("%v", err)
-	}
-	if partial := parsePartial(nil); partial == nil || !partial.Alone {
-		t.Errorf("%+v: an answer without the header is of an earlier release", partial)
-	}
-}
-
 // TestUnknownForwardedRequest checks which responses of another member mean that it runs an earlier release.
 func TestUnknownForwardedRequest(t *testing.T) {
 	for response, want := range map[string]bool{
@@ -86,5 +71,25 @@ func TestTextOfUnknownRequest(t *testing.T) {
 	const want = `unknown request "levitate"`
 	if _, err := Answer(&Deps{}, "levitate", nil); err == nil || err.Error() != want {
 		t.Errorf("Answer() = %v, want %s", err, want)
+	}
+}
+
+// TestRequestOfALaterRelease checks the errors for a route and an option that the member does not know.
+func TestRequestOfALaterRelease(t *testing.T) {
+	f := newFixture(t)
+	f.start()
+	epoch := f.log.State().Epoch
+	for verb, want := range map[string]string{
+		"levitate": "this member runs an earlier release that does not support the request POST /v1/levitate; upgrade and restart pgproxy on its host",
+		"detach":   `this member runs an earlier release that does not support the option "gently"; nothing was changed`,
+		"promote":  `this member runs an earlier release that does not support the option "gently"; nothing was changed`,
+	} {
+		_, err := f.client().command(t.Context(), verb, map[string]any{"node": "h2", "gently": true})
+		if err == nil || err.Error() != want {
+			t.Errorf("%s: got %v, want %s", verb, err, want)
+		}
+	}
+	if got := f.log.State().Epoch; got != epoch {
+		t.Errorf("the epoch is %d, want %d", got, epoch)
 	}
 }

@@ -69,7 +69,6 @@ type fixture struct {
 		ages    map[string]time.Duration // age of each member's report
 		// unpaused names a member that does not confirm a pause.
 		unpaused string
-		earlier  string // name of a member that runs the first release
 		status   WatchdogStatus
 	}
 	stopped atomic.Bool
@@ -129,9 +128,7 @@ func (f *fixture) newDeps() Deps {
 			reports := make(map[string]cluster.Reported)
 			for name, r := range f.mu.reports {
 				r.At = time.Now().Add(-f.mu.ages[name])
-				if r.Format = cluster.Format; name == f.mu.earlier {
-					r.Format = 1
-				}
+				r.Format = cluster.Format
 				if r.Epoch = f.log.State().Epoch; f.log.State().Paused != nil && name != f.mu.unpaused {
 					r.Pause = &cluster.PauseReport{}
 					if name == "h2" {

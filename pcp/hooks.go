@@ -2,7 +2,6 @@ package pcp
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -62,9 +61,5 @@ func (s *Server) reportHooks(r *request, results []HookResult) error {
 
 // TestHooks makes the member deliver a test event to each of its hooks. It fails if a delivery fails.
 func (c *Client) TestHooks(ctx context.Context) (string, error) {
-	text, err := stream(ctx, c, http.MethodPost, "events/test", struct{}{}, func(struct{}) error { return nil })
-	if isUnknownRequest(err) {
-		err = errors.New("this member runs an earlier release that cannot send a test event")
-	}
-	return text, err
+	return stream(ctx, c, http.MethodPost, "events/test", struct{}{}, func(struct{}) error { return nil })
 }

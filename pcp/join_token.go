@@ -2,7 +2,6 @@ package pcp
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"time"
 
@@ -44,8 +43,5 @@ func (s *Server) joinToken(ctx context.Context, r *request) error {
 // JoinToken creates a join token that expires after ttl, or after an hour if ttl is 0.
 func (c *Client) JoinToken(ctx context.Context, ttl time.Duration) (t JoinToken, err error) {
 	_, err = c.fetch(ctx, http.MethodPost, "token", joinTokenRequest{TTL: ttl.Seconds()}, &t)
-	if isUnknownRequest(err) {
-		err = errors.New("the member runs an earlier release, which has no join tokens: upgrade all members first")
-	}
 	return t, err
 }

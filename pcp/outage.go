@@ -26,12 +26,11 @@ func (o *Outage) CommitsWait() bool {
 	return cause.Code(o.Code) == cause.CommitsWait || cause.Of(nil, o.Cause).Is(cause.CommitsWait)
 }
 
-// withOutage makes an outage visible while the cluster state cannot record one, because it is stuck or has an older
-// format. Such a format stays in use until all members have been upgraded. If this member's own writes are failing,
-// it returns a copy of s in which Outage describes that failure. Otherwise it returns s itself.
+// withOutage makes an outage visible while the cluster state is stuck and cannot record one. If this member's own
+// writes are failing, it returns a copy of s in which Outage describes that failure. Otherwise it returns s itself.
 func (d *Deps) withOutage(s *cluster.State, stuck bool, now time.Time) *cluster.State {
 	f := d.failure()
-	if s.Format >= cluster.Release101 && !stuck || s.Outage != nil || f == nil {
+	if !stuck || s.Outage != nil || f == nil {
 		return s
 	}
 	own := *s

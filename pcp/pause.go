@@ -63,12 +63,8 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 		return err
 	case len(running) == 0:
 		return r.out.endWith(Effect{Changed: &changed}, "%s; nothing runs on the primary", word)
-	case wait > 0 && running.total() > 0:
-		return conflict("%s, but after %v %s", word, wait, running)
 	case wait > 0:
-		// A member could not report its transactions, so some may still be running. --wait must not signal
-		// success.
-		return conflict("%s, but %s", word, running)
+		return conflict("%s, but after %v %s", word, wait, running)
 	}
 	return r.out.endWith(Effect{Changed: &changed}, "%s; %s", word, running)
 }
@@ -87,18 +83,14 @@ func (s *Server) sendRunning(ctx context.Context, r *request) error {
 	return r.out.item(pauseProgress{all})
 }
 
-// stillRunning maps a member's name to the number of its transactions on the primary, or to unknownRunning.
+// stillRunning maps a member's name to the number of its transactions on the primary.
 // Members without such transactions are left out.
 type stillRunning map[string]int
 
-// unknownRunning stands in for the transaction count of a member that runs an earlier release. Such a member
-// pauses, but does not report its transactions.
-const unknownRunning = -1
-
-// total returns the sum of the known counts.
+// total returns the sum of the counts.
 func (r stillRunning) total() (n int) {
 	for _, running := range r {
-		n += max(running, 0)
+		n += running
 	}
 	return n
 }
@@ -107,17 +99,10 @@ func (r stillRunning) String() string {
 	total := r.total()
 	var through []string
 	for _, member := range slices.Sorted(maps.Keys(r)) {
-		if r[member] == unknownRunning {
-			through = append(through, member+" runs an earlier release and does not report them")
-			continue
-		}
 		through = append(through, fmt.Sprintf("%d through %s", r[member], member))
 	}
 	what := fmt.Sprintf("%d transactions are still running", total)
-	switch total {
-	case 0:
-		what = "transactions may still be running"
-	case 1:
+	if total == 1 {
 		what = "1 transaction is still running"
 	}
 	return what + " on the primary: " + strings.Join(through, ", ")
@@ -195,8 +180,6 @@ func (s *Server) otherMembersPause(ctx context.Context, epoch uint64) (running s
 		case m.Name == s.deps.Member || m.Witness || m.State != stateLeader && m.State != stateFollower:
 		case !reported: // a newly elected leader may have no report from this member yet
 			late = append(late, m.Name)
-		case r.Format < cluster.Release020:
-			running[m.Name] = unknownRunning
 		case r.Epoch < epoch || r.Pause == nil:
 			late = append(late, m.Name)
 		case r.Pause.Running > 0:
@@ -224,8 +207,7 @@ func (s *Server) resume(ctx context.Context, r *request) error {
 
 // Pause stops new transactions from starting on the primary, and waits up to wait for running ones. The pause
 // stays in effect even if ctx is canceled or the connection is lost. fn is called with the sessions that are
-// still running, unless the member runs an earlier release that does not list them. expected is the planned
-// duration of the pause, or 0 if unspecified.
+// still running. expected is the planned duration of the pause, or 0 if unspecified.
 func (c *Client) Pause(ctx context.Context, wait, expected time.Duration, fn func([]Session) error) (string, error) {
 	return stream(ctx, c, http.MethodPost, "pause", pauseRequest{Wait: wait.Seconds(), For: expected.Seconds()}, func(p pauseProgress) error { return fn(p.Running) })
 }

@@ -130,18 +130,3 @@ func TestPauseBehindAnElection(t *testing.T) {
 		t.Errorf("with its report: late %q, want nobody", late)
 	}
 }
-
-// TestPauseBesideAnEarlierRelease checks that pause names a member that cannot report its transactions and
-// does not wait for it, and that --wait then fails.
-func TestPauseBesideAnEarlierRelease(t *testing.T) {
-	f := newFixture(t)
-	f.mu.earlier = "h2"
-	f.start()
-	const unknown = "transactions may still be running on the primary: h2 runs an earlier release and does not report them"
-	if got, err := f.client().Pause(t.Context(), 0, 0, ignoreSessions); err != nil || got != "paused; "+unknown {
-		t.Errorf("got %q, %v; want %q", got, err, unknown)
-	}
-	if _, err := f.client().Pause(t.Context(), time.Hour, 0, ignoreSessions); err == nil || !strings.HasSuffix(err.Error(), " UTC, but "+unknown) {
-		t.Errorf("got %v; want %q", err, unknown)
-	}
-}

@@ -2,7 +2,6 @@ package pcp
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"sync"
 	"time"
@@ -104,8 +103,6 @@ func (s *Server) planLeave(ctx context.Context, r *request) error {
 
 // PlanLeave returns the plan for the host whose server is node. That is empty for a host without a server.
 func (c *Client) PlanLeave(ctx context.Context, node string, acceptDefects bool) (plan LeavePlan, err error) {
-	if _, err = c.fetch(ctx, http.MethodPost, "leave/plan", leaveRequest{Node: node, AcceptDefects: acceptDefects}, &plan); isUnknownRequest(err) {
-		err = errors.New("this member still runs an earlier release; restart the service pgproxy first")
-	}
+	_, err = c.fetch(ctx, http.MethodPost, "leave/plan", leaveRequest{Node: node, AcceptDefects: acceptDefects}, &plan)
 	return plan, err
 }

@@ -125,8 +125,6 @@ func (p *preparation) run(ctx context.Context) (expected expectedPause, err erro
 	switch {
 	case p.deps.Checkpoints == nil || primary == nil:
 		return expectedPause{}, nil
-	case state.Format < cluster.Release130:
-		return expectedPause{}, p.say("", "pause_unknown", "the pause of writes cannot be estimated until all members run release 1.3.0")
 	case target != nil && state.Shares(primary.Name, target.Name):
 		target, expected.movesDisk = nil, true
 	case target != nil:
@@ -262,16 +260,12 @@ func (s *Server) preparePromote(ctx context.Context, r *request) error {
 }
 
 // PrepareSwitchover runs checkpoints and lets node catch up, and returns a sentence with the expected pause of a switchover.
-// It fails if Switchover would refuse that pause. A member of an earlier release does nothing, and the sentence says so.
+// It fails if Switchover would refuse that pause.
 func (c *Client) PrepareSwitchover(ctx context.Context, node string, acceptPause bool, fn func(Event) error) (string, error) {
 	return c.PrepareSwitchoverWith(ctx, node, SwitchoverOptions{AcceptPause: acceptPause}, fn)
 }
 
 // PrepareSwitchoverWith is like PrepareSwitchover, with the options of the switchover.
 func (c *Client) PrepareSwitchoverWith(ctx context.Context, node string, o SwitchoverOptions, fn func(Event) error) (string, error) {
-	sentence, err := stream(ctx, c, http.MethodPost, "promote/prepare", nodeRequest{Node: node, AcceptPause: o.AcceptPause, AcceptDefects: o.AcceptDefects}, fn)
-	if isUnknownRequest(err) {
-		return "this member runs an earlier release that cannot estimate the pause of writes", nil
-	}
-	return sentence, err
+	return stream(ctx, c, http.MethodPost, "promote/prepare", nodeRequest{Node: node, AcceptPause: o.AcceptPause, AcceptDefects: o.AcceptDefects}, fn)
 }

@@ -285,8 +285,7 @@ func (s *Server) sendBlockers(ctx context.Context, r *request, node string) erro
 	} else if b.Agent == s.deps.Member {
 		names = s.deps.Blockers(ctx)
 	} else if s.deps.callMember(ctx, b.Agent, "blockers", nil, &names) != nil {
-		// Skip the notice if the request fails, as it does on members that run an earlier release.
-		return nil
+		return nil // the switchover does not depend on the notice
 	}
 	if names == "" {
 		return nil

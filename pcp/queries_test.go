@@ -205,7 +205,7 @@ func TestBadRequests(t *testing.T) {
 		{"POST", "/v1/kill", `{"session":-1}`, 400, "the request is malformed: json: cannot unmarshal number -1 into Go struct field killRequest.session of type uint64"},
 		{"POST", "/v1/stop", `{"now":true}`, 400, `the request is malformed: json: unknown field "now"`},
 		{"POST", "/v1/detach", strings.Repeat(" ", maxBody+1), 413, "the request is longer than 65536 bytes"},
-		{"POST", "/v1/config/shared", `{"document":"` + strings.Repeat(`\u003c`, cluster.MaxSharedSize) + `"}`, 503, errNoConfigCommands.Error()},
+		{"POST", "/v1/config/shared", `{"document":"` + strings.Repeat(`\u003c`, cluster.MaxSharedSize) + `"}`, 503, errNoShared.Error()},
 		{"POST", "/v1/config/shared", strings.Repeat(" ", 1<<20+1), 413, "the request is longer than 1048576 bytes"},
 	}
 	before := f.log.State().Epoch

@@ -173,8 +173,7 @@ func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeRequest)
 	if err := mayBegin(planned.View{State: state}, planned.Change{Kind: planned.Rebuild}); err != nil {
 		return cluster.State{}, false, err
 	}
-	// Below Release120, every rebuild uses pg_basebackup.
-	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace, FromPrimary: o.FromPrimary && state.Format >= cluster.Release120}
+	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace, FromPrimary: o.FromPrimary}
 	// Wait for the backend's agent only if the cluster state allows the rebuild. Otherwise let propose reject
 	// the command, because its error is more helpful than one about a missing agent.
 	if _, err := cluster.Apply(*state, c); err == nil {

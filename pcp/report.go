@@ -83,8 +83,5 @@ func (c *Client) BugReport(ctx context.Context) (report BugReport, err error) {
 	if _, cutOff := errors.AsType[*CutOff](err); cutOff {
 		return report, nil
 	}
-	if isUnknownRequest(err) {
-		err = errOldRelease
-	}
 	return report, err
 }

@@ -19,7 +19,7 @@ type responseLine struct {
 
 // Effect says what a successful command has done.
 type Effect struct {
-	// Changed is true if the command has changed something. It is nil if the member runs a release before 1.4.0.
+	// Changed is true if the command has changed something.
 	Changed *bool `json:"changed,omitempty"`
 	// WouldChange is true if the command has changed nothing only because it was a dry run.
 	WouldChange bool `json:"would_change,omitempty"`

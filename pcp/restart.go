@@ -92,9 +92,7 @@ func (c *Client) streamRestart(ctx context.Context, path string, o RestartOption
 		}
 		return fn(*item.Event)
 	})
-	if isUnknownRequest(err) {
-		err = errors.New("this member runs an earlier release that lacks this command; nothing was changed")
-	} else if err != nil && err.Error() == ErrPlanChanged.Error() {
+	if err != nil && err.Error() == ErrPlanChanged.Error() {
 		err = ErrPlanChanged
 	}
 	return done, err
@@ -353,8 +351,6 @@ func (s *Server) checkRestartable(state *cluster.State) error {
 		return conflict("cannot restart the servers: the primary %s has no agent", primary.Name)
 	case state.OnDisk(primary.Name):
 		return conflict("restart does not support a DRBD disk; pgproxy promote restarts the server on the other host")
-	case state.Format < cluster.Release101:
-		return conflict("restart requires all members to run release 1.0.1 or later; see pgproxy watchdog")
 	}
 	return nil
 }

@@ -155,7 +155,7 @@ func (s *restartServer) whyPassedOver(as planned.Standby, primary *restartServer
 func (s *restartServer) lacksPending(primary *restartServer) string {
 	for _, name := range primary.Pending {
 		same := cluster.SameValue(inBytes(s.Files[name]), inBytes(primary.Files[name]))
-		// An agent of an earlier release reports no values, and no agent reports those for huge pages.
+		// An agent may have reported no values, and none reports those for huge pages.
 		if s.Files == nil || primary.Files == nil || strings.HasPrefix(name, "huge_page") {
 			same = slices.Contains(s.Pending, name)
 		}

@@ -48,9 +48,7 @@ var restoreSteps = map[string]cluster.Command{
 // Restore records a step of pgproxy restore, and returns the resulting state. The step "show" changes nothing. Only that
 // command may use the other steps, because they rely on what it has done to the server's files.
 func (c *Client) Restore(ctx context.Context, step string) (state RestoreState, err error) {
-	if _, err = c.fetch(ctx, http.MethodPost, "restore", restoreRequest{step}, &state); isUnknownRequest(err) {
-		err = errors.New("the member runs a release before 1.3.0; restart it")
-	}
+	_, err = c.fetch(ctx, http.MethodPost, "restore", restoreRequest{step}, &state)
 	return state, err
 }
 

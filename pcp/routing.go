@@ -2,11 +2,9 @@ package pcp
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 
-	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/routing"
 )
 
@@ -28,7 +26,6 @@ func (s *Server) routing(ctx context.Context, r *request) error {
 		for _, member := range slices.Sorted(maps.Keys(theirs)) {
 			all = append(all, theirs[member]...)
 		}
-		s.explainOldMembers(ctx, absent)
 		if err := r.out.setAbsentHeader(absent); err != nil {
 			return err
 		}
@@ -36,24 +33,8 @@ func (s *Server) routing(ctx context.Context, r *request) error {
 	return r.out.value(routing.Merge(all))
 }
 
-// explainOldMembers replaces the errors of the absent members whose release does not count reads.
-func (s *Server) explainOldMembers(ctx context.Context, absent map[string]string) {
-	if len(absent) == 0 {
-		return
-	}
-	reports, _ := s.deps.reports(ctx) // without reports, the errors stay as they are
-	for member := range absent {
-		if r, ok := reports[member]; ok && r.Format < cluster.Release110 {
-			absent[member] = errOldRelease.Error()
-		}
-	}
-}
-
 // Routing returns the reads of each database, summed over all members. If some members are missing from the
 // result, it also returns a *Partial error, or a *CutOff error if the responding member has lost its majority.
 func (c *Client) Routing(ctx context.Context) (all []Routing, err error) {
-	if err = c.getAll(ctx, "routing", &all); isUnknownRequest(err) {
-		err = errors.New("this member runs an earlier release that does not count reads; restart it with the new release, or query another member with --host")
-	}
-	return all, err
+	return all, c.getAll(ctx, "routing", &all)
 }

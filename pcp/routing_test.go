@@ -5,12 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"testing"
-
-	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestRoutingOfAllMembers checks that the reads of the members are added up, and that a member of an earlier
-// release is named and omitted.
+// TestRoutingOfAllMembers checks that the reads of the members are added up, and that a member that does not
+// know the request is named and omitted.
 func TestRoutingOfAllMembers(t *testing.T) {
 	f := newFixture(t)
 	f.deps.Routing = func() []Routing { return []Routing{{Name: "app", Reads: 3}} }
@@ -19,14 +17,6 @@ func TestRoutingOfAllMembers(t *testing.T) {
 			return nil, errors.New(`unknown request "routing"`)
 		}
 		return Answer(&f.deps, verb, order)
-	}
-	reports := f.deps.Reports
-	f.deps.Reports = func(ctx context.Context) (map[string]cluster.Reported, error) {
-		all, err := reports(ctx)
-		old := all["h3"]
-		old.Format = cluster.Release110 - 1
-		all["h3"] = old
-		return all, err
 	}
 	f.start()
 	all, err := f.client().Routing(t.Context())

@@ -27,7 +27,7 @@ type Pool struct {
 
 // Session describes one client session on one member.
 type Session struct {
-	ID          uint64    `json:"id"` // unique in the cluster, unless a member runs the first release
+	ID          uint64    `json:"id"` // unique in the cluster
 	User        string    `json:"user"`
 	Database    string    `json:"database"`
 	Client      string    `json:"client"` // network address of the client
@@ -37,7 +37,6 @@ type Session struct {
 	Began       time.Time `json:"began"`
 	Pinned      []Pin     `json:"pinned"` // reasons why the session keeps its primary connection between transactions
 
-	// The remaining fields are not sent by members that run the first pgproxy release.
 	Member       string   `json:"member,omitempty"`        // member that serves the session; empty means the responding member
 	StateSeconds *float64 `json:"state_seconds,omitempty"` // time spent in State, or in the running statement
 	// TransactionSeconds is the age of the session's transaction block, or 0 outside of one.
@@ -302,20 +301,7 @@ func (c *Client) Pools(ctx context.Context) (all []Pool, err error) {
 // Kill terminates a session on the given member. If member is empty, the server searches all members for the
 // session.
 func (c *Client) Kill(ctx context.Context, member string, session uint64) (string, error) {
-	done, err := c.command(ctx, "kill", killRequest{Session: session, Member: member})
-	if member == "" || !isUnknownField(err) {
-		return done, err
-	}
-	// The member runs an earlier release, which can terminate only its own sessions. Find out whether it is
-	// the member that was named.
-	asked, runningErr := c.Running(ctx)
-	switch {
-	case runningErr != nil:
-		return "", runningErr
-	case asked.Member != member:
-		return "", fmt.Errorf("%s runs an earlier release that can terminate only its own sessions; run the command on %s", asked.Member, member)
-	}
-	return c.command(ctx, "kill", killRequest{Session: session})
+	return c.command(ctx, "kill", killRequest{Session: session, Member: member})
 }
 
 // getAll runs a query with ?all=1. It returns a *Partial error if members are missing from the result. A

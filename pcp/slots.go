@@ -59,7 +59,7 @@ func (d *Deps) currentSlots(ctx context.Context) ([]cluster.SlotCopies, error) {
 	// Give the leader time to record a new slot. Only the record says whether it is protected.
 	for late := time.Now().Add(d.Timers.CatchUpWait()); err == nil && time.Now().Before(late); {
 		changed, state := d.Cluster.Changed(), d.Cluster.State()
-		if !d.Managed || state.Format < cluster.Release110 || !slices.ContainsFunc(slots, func(s cluster.SlotState) bool {
+		if !d.Managed || !slices.ContainsFunc(slots, func(s cluster.SlotState) bool {
 			return !s.Invalid && state.Logical.Slot(s.Name).Name == ""
 		}) {
 			break
@@ -184,21 +184,12 @@ func describeLostSlots(state *cluster.State) string {
 	return "; these logical slots were lost: " + strings.Join(lost, ", ")
 }
 
-var errNoSlots = errors.New("this member runs an earlier release that does not track logical slots")
-
 // Slots returns the primary's logical replication slots, followed by those that were lost.
 func (c *Client) Slots(ctx context.Context) (all []Slot, err error) {
-	if err = c.get(ctx, "slots", &all); isUnknownRequest(err) {
-		err = errNoSlots
-	}
-	return all, err
+	return all, c.get(ctx, "slots", &all)
 }
 
 // ForgetSlots acknowledges the loss of logical slots, so that it is no longer a problem.
 func (c *Client) ForgetSlots(ctx context.Context, names []string) (string, error) {
-	done, err := c.command(ctx, "slots/forget", forgetRequest{names})
-	if isUnknownRequest(err) {
-		err = errNoSlots
-	}
-	return done, err
+	return c.command(ctx, "slots/forget", forgetRequest{names})
 }

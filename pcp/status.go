@@ -33,7 +33,7 @@ type Status struct {
 	// Sites says what the loss of each site would cost. It is absent without sites, a primary or a majority, and if
 	// another tool performs the failovers.
 	Sites []Site `json:"sites,omitempty"`
-	// FailoverCheck is absent for a cluster without servers, and before release 1.4.0.
+	// FailoverCheck is absent for a cluster without servers.
 	FailoverCheck *FailoverCheck `json:"failover_check,omitempty"`
 }
 
@@ -51,22 +51,13 @@ type Problem struct {
 
 // Status diagnoses the cluster. If the leader does not respond before ctx ends, the problems that follow from the
 // members' reports are missing.
-func (d *Deps) Status(ctx context.Context) Status { return d.status(ctx, time.Now) }
-
-// Summary returns Status.Summary for the given time.
-//
-// Deprecated: Use Status.
-func (d *Deps) Summary(now time.Time) string {
-	return d.status(context.Background(), func() time.Time { return now }).Summary
-}
-
-func (d *Deps) status(ctx context.Context, clock func() time.Time) Status {
+func (d *Deps) Status(ctx context.Context) Status {
 	source := d
 	restricted, isPublic := d.Cluster.(*publicCluster)
 	if isPublic { // find the problems in the complete data, and redact afterward
 		source = restricted.full
 	}
-	s, membership := source.snapshot(ctx, clock)
+	s, membership := source.snapshot(ctx)
 	cut := d.cutOff()
 	s.CutOff = cut != nil
 	findings, sites, outlook := diagnosis.Find(s), shownSites(s), failoverCheck(s)
@@ -105,14 +96,14 @@ func (d *Deps) status(ctx context.Context, clock func() time.Time) Status {
 }
 
 // snapshot collects the input of a diagnosis. It reads the local data last, because the leader may be slow.
-func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.Snapshot, WatchdogStatus) {
+func (d *Deps) snapshot(ctx context.Context) (diagnosis.Snapshot, WatchdogStatus) {
 	var reports cluster.Reports
 	var asking sync.WaitGroup
 	var noReports error
 	asking.Go(func() { reports, noReports = d.reports(ctx) })
 	w := d.Watchdog()
 	asking.Wait()
-	now := clock()
+	now := time.Now()
 	s := diagnosis.Snapshot{
 		Now: now, Member: d.Member, State: d.withOutage(d.Cluster.State(), w.Broken != "", now), Observations: d.Observations(),
 		Reports: reports, NoReports: noReports != nil && len(w.Members) > 0, Network: w.networkReports(reports, d.Member, now),
@@ -143,15 +134,12 @@ func (s *Server) status(ctx context.Context, r *request) error {
 	return r.out.value(s.deps.Status(ctx))
 }
 
-// ErrNoStatus is the error of Client.Status if the member runs a release that does not diagnose the cluster itself.
-var ErrNoStatus = errors.New("this member runs an earlier release that has no status endpoint")
+// ErrNoStatus matches the error of Client.Status if the member does not know that request. Every supported release knows it.
+var ErrNoStatus = errEarlierRelease
 
 // Status returns the member's diagnosis of the cluster. The loss of the majority is not an error; see Status.CutOff.
 func (c *Client) Status(ctx context.Context) (s Status, err error) {
 	err = c.get(ctx, "status", &s)
-	if isUnknownRequest(err) {
-		return s, ErrNoStatus
-	}
 	if _, cut := errors.AsType[*CutOff](err); cut {
 		return s, nil
 	}

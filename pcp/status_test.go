@@ -35,8 +35,7 @@ func TestSummary(t *testing.T) {
 	}
 }
 
-// TestWatchdogOmitsDerivedKinds checks that the status command of an earlier release is not sent a problem that it also
-// derives itself.
+// TestWatchdogOmitsDerivedKinds checks that Watchdog.Problems lacks the kinds that programs derive from other responses.
 func TestWatchdogOmitsDerivedKinds(t *testing.T) {
 	s := newFixture(t).deps.Status(t.Context())
 	var got []string
@@ -46,7 +45,7 @@ func TestWatchdogOmitsDerivedKinds(t *testing.T) {
 	if want := []string{"node_quarantined", "member_lost"}; !slices.Equal(got, want) {
 		t.Errorf("Problems has the kinds %q, want %q", got, want)
 	}
-	if got := s.Watchdog.Problems; got == nil || len(got) > 0 { // null would identify a member of the first releases
+	if got := s.Watchdog.Problems; got == nil || len(got) > 0 {
 		t.Errorf("Watchdog.Problems = %#v, want an empty list", got)
 	}
 }
@@ -56,7 +55,7 @@ func TestLostMemberWithoutVote(t *testing.T) {
 	d.Watchdog = func() WatchdogStatus {
 		return WatchdogStatus{Members: []MemberStatus{{Name: "h2", State: stateLost}, {Name: "h3", State: stateLost, NoVote: true}}}
 	}
-	if s, _ := d.snapshot(t.Context(), time.Now); !s.Members[0].Votes || s.Members[1].Votes {
+	if s, _ := d.snapshot(t.Context()); !s.Members[0].Votes || s.Members[1].Votes {
 		t.Errorf("the members are %+v, want a vote only for h2", s.Members)
 	}
 }
@@ -67,7 +66,7 @@ func TestLeaderWithoutStatus(t *testing.T) {
 	d.Watchdog = func() WatchdogStatus {
 		return WatchdogStatus{Members: []MemberStatus{{Name: "h2", State: stateLeader}, {Name: "h3", State: stateUnknown}}}
 	}
-	if s, _ := d.snapshot(t.Context(), time.Now); s.Members[0].Votes || s.Members[1].Votes {
+	if s, _ := d.snapshot(t.Context()); s.Members[0].Votes || s.Members[1].Votes {
 		t.Errorf("the members are %+v, want no known vote", s.Members)
 	}
 	if got := (&Server{deps: d}).presentMembers(); len(got) != 2 {

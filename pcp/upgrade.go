@@ -52,7 +52,7 @@ type UpgradePlan struct {
 	To        int      `json:"to"`
 	Primary   string   `json:"primary"`
 	Standbys  []string `json:"standbys"` // the first is promoted in a rollback, and is rebuilt first
-	// CopyBytes is the size of the data that each standby must copy. It is 0 if the primary's member runs release 1.1.0.
+	// CopyBytes is the size of the data that each standby must copy.
 	CopyBytes uint64   `json:"copy_bytes,omitempty"`
 	Pause     float64  `json:"pause_seconds"`
 	Notes     []string `json:"notes"`
@@ -82,17 +82,13 @@ func (c *Client) Upgrade(ctx context.Context, o UpgradeOptions, fn func(Event) e
 }
 
 func (c *Client) streamUpgrade(ctx context.Context, path string, o UpgradeOptions, plan *UpgradePlan, fn func(Event) error) (string, error) {
-	done, err := stream(ctx, c, http.MethodPost, path, o, func(item upgradeItem) error {
+	return stream(ctx, c, http.MethodPost, path, o, func(item upgradeItem) error {
 		if item.Plan != nil {
 			*plan = *item.Plan
 			return nil
 		}
 		return fn(*item.Event)
 	})
-	if isUnknownRequest(err) {
-		err = errors.New("this member runs an earlier release that has no upgrade command; nothing was changed")
-	}
-	return done, err
 }
 
 func (d *Deps) rehearse(r cluster.UpgradeRequest) cluster.Rehearsal {
@@ -271,10 +267,6 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 		return plan, conflict("the server is on a DRBD disk%s", pgupgrade.Manual)
 	case len(status.Watchdog.Members) < 3 || len(state.Backends) < 2:
 		return plan, conflict("a rollback needs a standby and a majority without the primary's host; add a host or a witness%s", strings.Replace(pgupgrade.Manual, "; ", ", or ", 1))
-	case state.Format < cluster.Release110:
-		return plan, conflict("an upgrade needs all members to run release 1.1.0 or later; see pgproxy watchdog")
-	case state.Format < cluster.Release120 && run.options.LinkStandby:
-		return plan, conflict("--link-standby needs all members to run release 1.2.0 or later; see pgproxy watchdog")
 	case obstacle != "":
 		return plan, conflict("%s; see pgproxy status", obstacle)
 	case strict && !run.options.SuspendStrict:

@@ -25,10 +25,9 @@ type Watchdog struct {
 	Paused     *Pause   `json:"paused"` // null unless the cluster is paused
 	Members    []Member `json:"members"`
 
-	// Operation is the failover or switchover in progress. It is absent if there is none or the member runs
-	// the first release.
+	// Operation is the failover or switchover in progress. It is absent if there is none.
 	Operation *Operation `json:"operation,omitempty"`
-	Problems  []Problem  `json:"problems"`         // null if the member runs an earlier release
+	Problems  []Problem  `json:"problems"`
 	Outage    *Outage    `json:"outage,omitempty"` // nil while clients can write
 	// Hints is advice on how the clients of the responding member could be served faster.
 	Hints []string `json:"hints,omitempty"`
@@ -182,9 +181,9 @@ type MemberStatus struct {
 	NoVote    bool // the member belongs to the cluster without a vote
 }
 
-// derivedByOlderClients lists the kinds that Watchdog.Problems omits. The status command of earlier releases derives
-// them from other responses, and would show them twice. A new kind does not belong here.
-var derivedByOlderClients = []string{"no_primary", "operation_late", "node_down", "node_quarantined", "agent", "member_lost", "configuration"}
+// omittedKinds lists the kinds that Watchdog.Problems omits. Programs that read it may derive them from other
+// responses, and would show them twice. A new kind does not belong here.
+var omittedKinds = []string{"no_primary", "operation_late", "node_down", "node_quarantined", "agent", "member_lost", "configuration"}
 
 // newWatchdog builds a Watchdog from a snapshot, the membership and the problems.
 func (d *Deps) newWatchdog(snapshot diagnosis.Snapshot, status WatchdogStatus, problems []Problem) Watchdog {
@@ -192,7 +191,7 @@ func (d *Deps) newWatchdog(snapshot diagnosis.Snapshot, status WatchdogStatus, p
 	w := Watchdog{
 		Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, NoBackends: d.HasNoBackends(),
 		Failover: !s.FailoverOff, External: !s.FailsOver(d.Managed), Patroni: d.Patroni, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
-		Problems: slices.DeleteFunc(slices.Clone(problems), func(p Problem) bool { return slices.Contains(derivedByOlderClients, p.Kind) }),
+		Problems: slices.DeleteFunc(slices.Clone(problems), func(p Problem) bool { return slices.Contains(omittedKinds, p.Kind) }),
 	}
 	if d.Hints != nil {
 		w.Hints = d.Hints()

@@ -70,9 +70,9 @@ func TestReleasedStates(t *testing.T) {
 	}
 }
 
-// TestParseEvent checks that ParseEvent recognizes the texts of earlier releases, which report an event only
+// TestParseLegacyEvent checks that parseLegacyEvent recognizes the texts of the first two releases, which stored an event only
 // as text.
-func TestParseEvent(t *testing.T) {
+func TestParseLegacyEvent(t *testing.T) {
 	for text, want := range map[string]Event{
 		"switchover begins: ordered by anna":                         {Kind: EventSwitchoverBegins, Reason: "ordered by anna"},
 		"primary on timeline 3":                                      {Kind: EventPrimary, Detail: "3"},
@@ -90,7 +90,7 @@ func TestParseEvent(t *testing.T) {
 		"down: stopped for the switchover":                           {Kind: EventNodeStopped},
 		"promotion abandoned, to be rebuilt: no answer":              {Kind: EventNodeToRebuild, Reason: "its promotion was given up: no answer"},
 	} {
-		if got := ParseEvent(text); got != want {
+		if got := parseLegacyEvent(text); got != want {
 			t.Errorf("%q is %+v, want %+v", text, got, want)
 		}
 	}
@@ -144,31 +144,6 @@ func TestLegacyTextsAreFrozen(t *testing.T) {
 	const want = "b2b8b2eebc319350ad98613e723d468a2f38b9511cbd2dba5580c9505b11249b"
 	if got := fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(lines, "\n")))); got != want {
 		t.Errorf("the texts have the checksum %s, want %s", got, want)
-	}
-}
-
-// TestParseCurrentWording checks that ParseEvent recognizes the text that Event.Text returns for each kind of event.
-func TestParseCurrentWording(t *testing.T) {
-	events := []Event{
-		{Kind: EventDiscarded, Detail: "3 bytes are", Reason: "why"},
-		{Kind: EventTrouble, Problem: ProblemNotStreaming, Detail: "h2"},
-		{Kind: EventTrouble, Problem: ProblemLoginRefused, Detail: "h2: no"},
-		{Kind: EventTroubleOver, Problem: ProblemLoginRefused},
-		{Kind: EventTroubleOver, Problem: ProblemSlow},
-	}
-	for kind, f := range eventForms {
-		switch before, _, hasDetail := strings.Cut(f.text, "%s"); {
-		case before == "":
-		case hasDetail:
-			events = append(events, Event{Kind: EventKind(kind), Detail: "3", Reason: "why"})
-		default:
-			events = append(events, Event{Kind: EventKind(kind), Reason: "why"})
-		}
-	}
-	for _, want := range events {
-		if got := ParseEvent(want.Text()); got != want {
-			t.Errorf("%q is %+v, want %+v", want.Text(), got, want)
-		}
 	}
 }
 

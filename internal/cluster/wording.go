@@ -96,16 +96,3 @@ func cutDetail(s, after string) (detail, rest string, ok bool) {
 	}
 	return "", s, false
 }
-
-// ParseEvent returns the Event that a text describes. It accepts the current wording and that of the first
-// two releases, which report an event only as text. An unknown text becomes an EventTrouble, the event that
-// announces a problem.
-func ParseEvent(text string) Event {
-	e := parseLegacyEvent(text)
-	if e.Kind == EventTrouble { // parseLegacyEvent returns this kind for every unknown text
-		if current, ok := currentWording.parseEvent(text); ok {
-			return current
-		}
-	}
-	return e
-}

@@ -1,12 +1,9 @@
 package cli
 
 import (
-	"cmp"
-	"slices"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/text/cleantext"
-	"github.com/pgproxy/pgproxy/pcp"
 )
 
 // Status is the result of the status command. It is exported for the status page.
@@ -38,14 +35,4 @@ func (s clusterStatus) Problems() (problems, notes []Problem) {
 		return lines
 	}
 	return lines(s.Trouble), lines(s.Notes)
-}
-
-// Kinds returns all problems and notes, each with its kind label for the pgproxy_problem metric.
-//
-// Deprecated: Use pcp.Status.Problems.
-func (s clusterStatus) Kinds() (all []pcp.Problem) {
-	for i, t := range slices.Concat(s.Trouble, s.Notes) {
-		all = append(all, pcp.Problem{Kind: cmp.Or(t.problem, t.Kind), Node: t.Node, Member: t.Member, Text: t.Reason, Note: i >= len(s.Trouble)})
-	}
-	return all
 }

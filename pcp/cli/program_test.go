@@ -64,6 +64,10 @@ func (a fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h(w, r)
 		return
 	}
+	if r.URL.Path == "/v1/clusters" { // the commands ask before each query
+		respondWith(`[]`)(w, r)
+		return
+	}
 	http.Error(w, `{"error":"unknown request `+r.Method+" "+r.URL.RequestURI()+`"}`, http.StatusNotFound)
 }
 
@@ -304,7 +308,7 @@ func TestFailures(t *testing.T) {
 		{"promote h2", "the connection to pgproxy was lost: the switchover continues if it had started; see pgproxy events --follow"},
 		{"health", "invalid response from " + socket + ": invalid character '<' looking for beginning of value"},
 		{"pools", socket + " returned HTTP status 502 Bad Gateway"},
-		{"sessions", "unknown request GET /v1/sessions?all=1"},
+		{"sessions", "this member runs an earlier release that does not support the request GET /v1/sessions?all=1; upgrade and restart pgproxy on its host"},
 		{"events h9", `unknown server "h9"; the servers are h1, h2`},
 		{"events h9 --follow", `unknown server "h9"; the servers are h1, h2`},
 	} {
@@ -327,10 +331,17 @@ func TestFailures(t *testing.T) {
 // TestCutOff checks that the output of a member without a majority begins with a warning, and that the exit
 // status is not 0.
 func TestCutOff(t *testing.T) {
-	socket := fakeAPI{"GET /v1/nodes": func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Pgproxy-Cut-Off", `{"member":"h1","since":"2026-03-01T12:00:00Z","primary":"h1","others":["h2","h3"]}`)
-		respondWith(`[{"name":"h1","address":"10.77.0.11:5432","status":"up","role":"unknown","was":"primary"}]`)(w, r)
-	}}.serve(t)
+	const (
+		cut   = `{"member":"h1","since":"2026-03-01T12:00:00Z","primary":"h1","others":["h2","h3"]}`
+		nodes = `[{"name":"h1","address":"10.77.0.11:5432","status":"up","role":"unknown","was":"primary"}]`
+	)
+	stale := func(body string) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Pgproxy-Cut-Off", cut)
+			respondWith(body)(w, r)
+		}
+	}
+	socket := fakeAPI{"GET /v1/nodes": stale(nodes), "GET /v1/status": stale(`{"nodes":` + nodes + `,"cut_off":` + cut + `}`)}.serve(t)
 	const notice = "h1 HAS NO MAJORITY since 2026-03-01 12:00:00 UTC: the last known primary is h1, but another server may have been promoted. Repeat your command on h2 or h3. " +
 		"If the lost hosts are off, run pgproxy takeover on a host with a usable server.\n"
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes")
@@ -353,8 +364,8 @@ func TestCutOff(t *testing.T) {
 func TestNodesInAPipe(t *testing.T) {
 	const primary = `{"name":"h1","address":"h1:5432","status":"up","role":"primary","since":"2026-03-01T12:00:00Z"}`
 	socket := fakeAPI{
-		"GET /v1/nodes": respondWith("[" + primary + "]"), "GET /v1/health": respondWith("[" + primary + "]"),
-		"GET /v1/watchdog": respondWith(`{"leader":"h1","quorum":true,"failover":false,"members":[{"name":"h3","state":"lost"}]}`),
+		"GET /v1/nodes":  respondWith("[" + primary + "]"),
+		"GET /v1/status": respondWith(`{"nodes":[` + primary + `],"watchdog":{"leader":"h1","quorum":true,"failover":false},"problems":[{"kind":"member_lost","member":"h3"}]}`),
 	}.serve(t)
 	status, stdout, stderr := operate(t.Context(), "--socket", socket, "nodes")
 	if status != exitOK || !strings.HasPrefix(stdout, "NAME ") || strings.Count(stdout, "\n") != 2 ||
@@ -365,35 +376,20 @@ func TestNodesInAPipe(t *testing.T) {
 
 // TestStatus checks the exit status: 0 if healthy, 1 if an operator is needed, and 2 if the state is unknown.
 func TestStatus(t *testing.T) {
-	answer := func(name string) http.HandlerFunc {
-		data, err := os.ReadFile(filepath.Join("..", "testdata", name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return respondWith(string(data))
+	withProblems := func(problems string) fakeAPI {
+		return fakeAPI{"GET /v1/status": respondWith(`{"nodes":[{"name":"h1","address":"h1:5432","status":"up","role":"primary","since":"2026-03-01T12:00:00Z"}],` +
+			`"watchdog":{"leader":"h1","quorum":true,"failover":true,"members":[{"name":"h1","state":"leader","vip":["10.77.0.100/24"]}]},"problems":[` + problems + `]}`)}
 	}
-	const healthy = `{"name":"h1","address":"h1:5432","status":"up","role":"primary","since":"2026-03-01T12:00:00Z"}`
 	for _, tt := range []struct {
 		name    string
 		server  fakeAPI
 		status  int
 		contain string
 	}{
-		{"well", fakeAPI{
-			"GET /v1/nodes": respondWith("[" + healthy + "]"), "GET /v1/health": respondWith("[" + healthy + "]"),
-			"GET /v1/watchdog": respondWith(`{"leader":"h1","quorum":true,"failover":true,"members":[{"name":"h1","state":"leader","vip":["10.77.0.100/24"]}]}`),
-		}, exitOK, "; 10.77.0.100/24 on h1\n"},
-		{"trouble", fakeAPI{
-			"GET /v1/nodes": answer("nodes.json"), "GET /v1/health": answer("health.json"), "GET /v1/watchdog": answer("watchdog.json"),
-		}, exitFailure, "\nmember h3 is lost\n"},
-		{"a standby does not stream", fakeAPI{
-			"GET /v1/nodes":  respondWith("[" + healthy + `,{"name":"h2","status":"up","role":"standby","why":"it does not stream from h1; its log says why"}]`),
-			"GET /v1/health": respondWith("[" + healthy + `,{"name":"h2","status":"up","alive":true,"ready":true}]`), "GET /v1/watchdog": respondWith(`{"quorum":true}`),
-		}, exitFailure, "\nh2: it does not stream from h1; its log says why\n"},
-		{"a server runs again", fakeAPI{
-			"GET /v1/nodes":  respondWith("[" + healthy + `,{"name":"h2","status":"down","role":"standby","why":"the server is running again, but does not stream from h1"}]`),
-			"GET /v1/health": respondWith("[" + healthy + `,{"name":"h2","status":"down","alive":true,"ready":true}]`), "GET /v1/watchdog": respondWith(`{"quorum":true}`),
-		}, exitFailure, "\nh2: the server is running again, but does not stream from h1\n"},
+		{"well", withProblems(""), exitOK, "; 10.77.0.100/24 on h1\n"},
+		{"a note", withProblems(`{"kind":"paused","text":"the cluster is paused","note":true}`), exitOK, "\nnote: the cluster is paused\n"},
+		{"a member is lost", withProblems(`{"kind":"member_lost","member":"h3"}`), exitFailure, "\nmember h3 is lost\n"},
+		{"a standby does not stream", withProblems(`{"kind":"not_streaming","node":"h2","text":"the standby does not stream"}`), exitFailure, "\nh2: the standby does not stream\n"},
 		{"silent", fakeAPI{}, exitUnknown, ""},
 	} {
 		socket := tt.server.serve(t)

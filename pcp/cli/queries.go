@@ -178,7 +178,7 @@ func (c *console) nodesOrStatus(ctx context.Context, nodes []pcp.Node, v view) s
 		return nodesTable(nodes, v)
 	}
 	defer client.Close()
-	s, err := readStatus(ctx, client, nodes)
+	s, err := ReadStatus(ctx, client)
 	switch {
 	case err != nil, s.CutOff != nil:
 		return nodesTable(nodes, v)

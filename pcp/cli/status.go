@@ -50,7 +50,6 @@ type statusProblem struct {
 	Member string `json:"member,omitempty"`
 	Reason string `json:"reason"`
 
-	problem  string    // Kind of the pcp.Problem
 	since    time.Time // zero if unknown
 	repeated bool      // see pcp.Problem
 }
@@ -185,15 +184,7 @@ func (e unknownStatusError) Unwrap() error { return e.error }
 
 // ReadStatus queries a member for everything that the status command shows.
 func ReadStatus(ctx context.Context, client *pcp.Client) (Status, error) {
-	return readStatus(ctx, client, nil)
-}
-
-// readStatus is like ReadStatus. It does not ask a member of an earlier release for nodes again, unless they are nil.
-func readStatus(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (clusterStatus, error) {
 	status, err := client.Status(ctx)
-	if errors.Is(err, pcp.ErrNoStatus) {
-		status, err = earlierStatus(ctx, client, nodes)
-	}
 	if err != nil {
 		return clusterStatus{}, err
 	}
@@ -216,7 +207,7 @@ func NewStatus(status pcp.Status) Status {
 		s.Change = &changes[n-1]
 	}
 	for _, p := range status.Problems {
-		switch t := (statusProblem{Kind: legacyKind(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind, since: p.Since, repeated: p.Repeated}); {
+		switch t := (statusProblem{Kind: legacyKind(p), Node: p.Node, Member: p.Member, Reason: p.Text, since: p.Since, repeated: p.Repeated}); {
 		case !s.hasLineFor(p, status.Problems):
 		case p.Note:
 			s.Notes = append(s.Notes, t)

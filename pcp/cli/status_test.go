@@ -12,9 +12,6 @@ import (
 func TestTaskWithoutProgress(t *testing.T) {
 	for progress, want := range map[float64]string{0: "follow", 0.25: "follow 25%"} {
 		h := pcp.Health{Agent: &pcp.Agent{Task: "follow", Progress: &progress}}
-		if got := taskOf(h, time.Now()); got != want {
-			t.Errorf("status says %q, want %q", got, want)
-		}
 		if got := remarks(h); !slices.Contains(got, want) {
 			t.Errorf("the remarks are %q, want %q", got, want)
 		}
@@ -144,10 +141,8 @@ func TestFirstLineFitsTerminal(t *testing.T) {
 // TestStatusNamesTheCluster checks that the adopt command in the status can be run as it is printed.
 func TestStatusNamesTheCluster(t *testing.T) {
 	socket := fakeAPI{
-		"GET /v1/clusters":               respondWith(`["main"]`),
-		"GET /v1/clusters/main/nodes":    respondWith(`[{"name":"h2"}]`),
-		"GET /v1/clusters/main/health":   respondWith(`[]`),
-		"GET /v1/clusters/main/watchdog": respondWith(`{"problems":[{"kind":"not_adopted","node":"h2","text":"run pgproxy adopt h2"}]}`),
+		"GET /v1/clusters":             respondWith(`["main"]`),
+		"GET /v1/clusters/main/status": respondWith(`{"nodes":[{"name":"h2"}],"problems":[{"kind":"not_adopted","node":"h2","text":"run pgproxy adopt h2"}]}`),
 	}.serve(t)
 	for _, flags := range [][]string{nil, {"--cluster", "main"}} {
 		_, stdout, stderr := operate(t.Context(), append([]string{"--socket", socket, "status"}, flags...)...)

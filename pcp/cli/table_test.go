@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -130,7 +129,10 @@ func TestUnits(t *testing.T) {
 func statusOf(t *testing.T) string {
 	t.Helper()
 	s := pcp.Status{Nodes: read[[]pcp.Node](t, "nodes.json"), Watchdog: read[pcp.Watchdog](t, "watchdog.json")}
-	s.Problems = findProblems(s, read[[]pcp.Health](t, "health.json"))
+	s.Problems = []pcp.Problem{
+		{Kind: "node_quarantined", Node: "h3", Text: "this member cannot reach the server: connection refused"},
+		{Kind: "member_lost", Member: "h3", Text: "the leader has no contact with this member"},
+	}
 	return statusText(NewStatus(s), testView)
 }
 
@@ -209,23 +211,6 @@ func TestBrief(t *testing.T) {
 	} {
 		if got := pcp.Brief(long); got != want {
 			t.Errorf("%q, want %q", got, want)
-		}
-	}
-}
-
-// TestStatusNamesWhatATakeoverWaitsFor checks that an error on a host that takes over a DRBD disk becomes a
-// problem only after operationGrace.
-func TestStatusNamesWhatATakeoverWaitsFor(t *testing.T) {
-	for _, c := range []struct {
-		status string
-		since  time.Duration
-		want   bool
-	}{{"waiting", time.Second, false}, {"waiting", 2 * operationGrace, true}, {"up", time.Second, true}} {
-		s := pcp.Status{Watchdog: pcp.Watchdog{Operation: &pcp.Operation{Kind: "failover", From: "h1", To: "h2", Since: time.Now().Add(-c.since)}}}
-		health := []pcp.Health{{Name: "h2", Status: c.status, Agent: &pcp.Agent{Trouble: "to use its disk run here: drbdadm"}}}
-		all := findProblems(s, health)
-		if got := slices.ContainsFunc(all, func(p pcp.Problem) bool { return p.Node == "h2" }); got != c.want {
-			t.Errorf("%s after %v: named %t, want %t: %+v", c.status, c.since, got, c.want, all)
 		}
 	}
 }

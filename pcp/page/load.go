@@ -171,7 +171,7 @@ func (p *Page) loads(ctx context.Context) map[string]Load {
 			var l Load
 			answer, err := p.deps.Operator.Operate(ctx, m.Name, LoadVerb, nil)
 			if err != nil || json.Unmarshal(answer, &l) != nil {
-				return // for example, the member runs an earlier release without LoadVerb
+				return // the sum then lacks this member
 			}
 			mu.Lock()
 			defer mu.Unlock()
