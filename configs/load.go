@@ -167,9 +167,6 @@ func (f *File) addWarnings(from origins) {
 	if c.Witness() && len(c.VIP) > 0 {
 		f.AddWarning("vip", "this member is a witness and never holds a virtual IP; the section is ignored")
 	}
-	if c.Listen.Driver == proxy.DriverGoroutine {
-		f.AddWarning("listen.driver", "the goroutine driver no longer exists; event loops serve all clients")
-	}
 	if c.BackendTLS.Mode == backend.SSLPrefer && c.BackendTLS.CAFile != "" {
 		f.AddWarning("backend_tls.ca_file", "in mode prefer, a certificate that fails this check leads to a connection without TLS; use verify-ca")
 	}

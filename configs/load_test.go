@@ -403,9 +403,7 @@ func TestGoodFiles(t *testing.T) {
 		"prefer_with_ca": {warnings: []string{
 			"2:3: backend_tls.ca_file: in mode prefer, a certificate that fails this check leads to a connection without TLS; use verify-ca",
 		}, want: func(c *Config) { c.BackendTLS.CAFile, c.Backends = filepath.Join(testdata, "ca.crt"), one }},
-		"driver": {warnings: []string{
-			"2:3: listen.driver: the goroutine driver no longer exists; event loops serve all clients",
-		}, want: func(c *Config) { c.Listen.Driver, c.Backends = proxy.DriverGoroutine, one }},
+		"driver": {want: func(c *Config) { c.Listen.Driver, c.Backends = proxy.DriverEpoll, one }},
 		"balance": {want: func(c *Config) {
 			c.Balance = lb.Config{
 				RepeatableRead:   lb.RepeatableReadBalanced,

@@ -96,7 +96,7 @@ listen:
   # - `io_uring`: One system call serves many connections. It needs Linux 5.19.
   # - `epoll`: Each read and write is a separate system call.
   # - `auto`: Use io_uring if the kernel allows it, and epoll otherwise. Most containers forbid
-  #   io_uring. `goroutine` is an old name for `auto`.
+  #   io_uring.
   driver: auto
   # The most event loops that serve clients. Each uses at most one CPU. pgproxy begins with one,
   # doubles their number when one is busy, and reduces it after five calm seconds. It never uses
@@ -204,7 +204,7 @@ monitor:
   # `scram-sha-256`, `md5` or `password`. A server is verified if `backend_tls` checks its
   # certificate or if it is reached by a Unix socket. With `md5` or `password`, a host that takes
   # over a server's address can obtain the monitor password, and then all password verifiers.
-  # Empty means `scram-sha-256`; docs/old-releases.md has an exception for old installations.
+  # Empty means `scram-sha-256`.
   require_auth: ""
 
 # Health checks. Each member probes every server over a persistent connection. To test logins too,

@@ -131,7 +131,11 @@ func (v validator) listen() {
 	v.between("listen.keepalive.count", l.Keepalive.Count, 1, 127)
 	v.duration("listen.drain", l.Drain, 0, day)
 	oneOf(v, "listen.on_failover", l.OnFailover, proxy.ListenClose, proxy.ListenKeep)
-	oneOf(v, "listen.driver", l.Driver, proxy.DriverAuto, proxy.DriverIOUring, proxy.DriverEpoll, proxy.DriverGoroutine)
+	if l.Driver == "goroutine" {
+		v.fault("listen.driver", "the goroutine driver no longer exists; write auto instead, or remove the key")
+	} else {
+		oneOf(v, "listen.driver", l.Driver, proxy.DriverAuto, proxy.DriverIOUring, proxy.DriverEpoll)
+	}
 }
 
 func (v validator) auth() {

@@ -38,9 +38,6 @@ type Config struct {
 	// OwnRoles lists the roles that pgproxy itself connects as. The built-in HBA rules reject clients that
 	// use these roles.
 	OwnRoles []string
-	// FirstRelease is true if the member was set up by the first release of pgproxy. Such a member keeps that
-	// release's built-in HBA rules.
-	FirstRelease bool
 }
 
 // OnFailover selects what happens to a session that has run LISTEN when its server is lost.
@@ -66,10 +63,9 @@ type Driver string
 
 // The values of listen.driver.
 const (
-	DriverAuto      Driver = "auto"      // io_uring if the kernel allows it, otherwise epoll
-	DriverIOUring   Driver = "io_uring"  // one system call for a batch of connections
-	DriverEpoll     Driver = "epoll"     // one system call per connection
-	DriverGoroutine Driver = "goroutine" // treated like auto
+	DriverAuto    Driver = "auto"     // io_uring if the kernel allows it, otherwise epoll
+	DriverIOUring Driver = "io_uring" // one system call for a batch of connections
+	DriverEpoll   Driver = "epoll"    // one system call per connection
 )
 
 // ListenConfig is the configuration section `listen`.

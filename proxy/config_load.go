@@ -99,8 +99,6 @@ func loadHBA(cfg *Config) (*auth.HBA, *auth.IdentMap, error) {
 	case cfg.Auth.SharedRules != "":
 		hba, err := auth.ParseSharedHBA(cfg.Auth.SharedRules, cluster.ClientRules)
 		return hba, maps, err
-	case cfg.Auth.HBAFile == "" && cfg.FirstRelease:
-		return auth.FirstReleaseHBA(), maps, nil
 	case cfg.Auth.HBAFile == "":
 		return auth.DefaultHBA(cfg.OwnRoles...), maps, nil
 	}

@@ -27,10 +27,9 @@ func TestRingForbidden(t *testing.T) {
 	over, end := context.WithCancel(t.Context())
 	end()
 	for driver, want := range map[Driver]string{
-		DriverAuto:      `because the kernel does not support or allow io_uring" loops=1 err="io_uring_setup: operation not permitted"`,
-		DriverGoroutine: "because the kernel does not support or allow io_uring",
-		DriverEpoll:     `"event loops use epoll"`,
-		DriverIOUring:   "listen.driver is io_uring, but the kernel does not support or allow it (io_uring_setup: operation not permitted): set listen.driver to auto",
+		DriverAuto:    `because the kernel does not support or allow io_uring" loops=1 err="io_uring_setup: operation not permitted"`,
+		DriverEpoll:   `"event loops use epoll"`,
+		DriverIOUring: "listen.driver is io_uring, but the kernel does not support or allow it (io_uring_setup: operation not permitted): set listen.driver to auto",
 	} {
 		var said bytes.Buffer
 		loops, err := newLoops(&ListenConfig{Driver: driver, Loops: 1}, slog.New(slog.NewTextHandler(&said, nil)))

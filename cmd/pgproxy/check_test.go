@@ -114,10 +114,10 @@ func TestCheck(t *testing.T) {
 			stdout: "DIR/pgproxy.yaml: ok\n",
 		},
 		{
-			name:   "warnings",
+			name:   "the driver of early releases",
 			files:  map[string]string{"pgproxy.yaml": backends + "listen:\n  driver: goroutine\n"},
-			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:5:3: listen.driver: the goroutine driver no longer exists; event loops serve all clients\n",
+			stderr: "DIR/pgproxy.yaml:5:3: listen.driver: the goroutine driver no longer exists; write auto instead, or remove the key\n",
+			status: 1,
 		},
 		{
 			name: "what an agent will need in a failover",
@@ -146,9 +146,9 @@ func TestCheck(t *testing.T) {
 				"pgproxy.yaml": "pool: {size: many}\nmonitor: {password_file: none}\nlisten: {driver: goroutine}\n" +
 					backends + "hold: {timeout: -1s}\n",
 			},
-			stderr: "warning: DIR/pgproxy.yaml:3:10: listen.driver: the goroutine driver no longer exists; event loops serve all clients\n" +
-				"DIR/pgproxy.yaml:1:8: pool.size: want a whole number, got the string \"many\"\n" +
+			stderr: "DIR/pgproxy.yaml:1:8: pool.size: want a whole number, got the string \"many\"\n" +
 				"DIR/pgproxy.yaml:2:11: monitor.password_file: no such file or directory; the value must be a path (absolute, or relative to the configuration file), not the secret itself\n" +
+				"DIR/pgproxy.yaml:3:10: listen.driver: the goroutine driver no longer exists; write auto instead, or remove the key\n" +
 				"DIR/pgproxy.yaml:7:8: hold.timeout: want 0 to 24h, got -1s\n",
 			status: 1,
 		},
@@ -164,29 +164,26 @@ func TestCheck(t *testing.T) {
 			status: 1,
 		},
 		{
-			name: "secrets that the first release has taken",
+			name: "typed secrets with a data_dir of release 0.1.0",
 			files: map[string]string{
 				"pgproxy.yaml": "name: h1\n" + backends + "failover: {mode: external}\npcp: {token_file: typed, unix_socket: pcp.sock}\ndata_dir: data\n" +
 					"watchdog: {listen: \"*:9000\", secret_file: typed, members: [{name: h1, address: \"10.0.0.1:9000\"}]}\n",
 				"typed":        "Winter2026-acme! Winter2026-acme! Winter2026-acme!\n",
 				"data/raft.db": "",
 			},
-			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by release 0.1.0, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md\n" +
-				"warning: DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; accepted only because this member was set up by release 0.1.0\n" +
-				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; to replace it without downtime, add the new secret on a second line; accepted only because this member was set up by release 0.1.0\n",
+			stderr: "DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen\n" +
+				"DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; to replace it without downtime, add the new secret on a second line\n",
+			status: 1,
 		},
 		{
 			name: "secrets that are too short, one of them on the second line",
 			files: map[string]string{
 				"pgproxy.yaml": "name: h1\n" + backends + "failover: {mode: external}\npcp: {token_file: short, unix_socket: pcp.sock}\ndata_dir: data\n" +
 					"watchdog: {listen: \"*:9000\", secret_file: secret, members: [{name: h1, address: \"10.0.0.1:9000\"}]}\n",
-				"short":        "hunter2\n",
-				"secret":       clusterSecret + "hunter2\n",
-				"data/raft.db": "", // marks a member of the first release, which accepted weak secrets
+				"short":  "hunter2\n",
+				"secret": clusterSecret + "hunter2\n",
 			},
-			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by release 0.1.0, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md\n" +
-				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: contains two secrets, and both are accepted; remove the old one when all members use the new one\n" +
+			stderr: "warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: contains two secrets, and both are accepted; remove the old one when all members use the new one\n" +
 				"DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/short: secret of 7 bytes is too short: generate one with pgproxy keygen\n" +
 				"DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/secret: secret of 7 bytes is too short: generate one with pgproxy keygen\n",
 			status: 1,

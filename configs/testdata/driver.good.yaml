@@ -1,4 +1,4 @@
 listen:
-  driver: goroutine
+  driver: epoll
 backends:
   - {name: h1, address: "h1:5432"}

@@ -52,12 +52,6 @@ func DefaultHBA(own ...string) *HBA {
 	return h
 }
 
-// FirstReleaseHBA returns the built-in rules of pgproxy's first release, which allow every role to connect
-// with scram-sha-256.
-func FirstReleaseHBA() *HBA {
-	return builtinHBA("local all,replication all scram-sha-256\nhost all,replication all all scram-sha-256")
-}
-
 func builtinHBA(text string) *HBA {
 	h, err := ParseHBA(strings.NewReader(strings.TrimSpace(text)), "default")
 	if err != nil {

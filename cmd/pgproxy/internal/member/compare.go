@@ -40,8 +40,6 @@ func newCompared(f *activeConfig) (c compared) {
 	}
 	if c.rules != nil {
 		c.texts[cluster.ClientRules] = fmt.Sprintf("%q", c.rules)
-	} else if f.firstRelease {
-		c.plain[cluster.ClientRules] = "those of the first release"
 	}
 	for key, text := range c.texts { // each report needs a digest of these texts, so shorten them
 		sum := sha256.Sum256([]byte(text))

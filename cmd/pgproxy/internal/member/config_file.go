@@ -45,8 +45,8 @@ func parseConfig(path string, data []byte, shared map[string]string) *ConfigFile
 	if f.Config != nil {
 		UseUpgradedPaths(f.Config)
 		useSavedServerFiles(f.File)
-		checkFiles(f.File, fromFirstRelease(f.Config.DataDir))
-		f.EachCluster(func(view *configs.File) { checkFiles(view, false) })
+		checkFiles(f.File)
+		f.EachCluster(checkFiles)
 		warnOfUnusedClusters(f.File)
 		checkHooks(f.File)
 	}
@@ -77,9 +77,8 @@ func readConfigText(path string) ([]byte, error) {
 }
 
 // checkFiles reads the files that the configuration refers to, and adds their errors and warnings to f. It
-// also fills in the default of monitor.require_auth, which depends on older. That argument is true if
-// the first release has created data_dir.
-func checkFiles(f *configs.File, older bool) {
+// also fills in the default of monitor.require_auth.
+func checkFiles(f *configs.File) {
 	c := f.Config
 	secret := func(path, file string) {
 		if file == "" {
@@ -92,15 +91,6 @@ func checkFiles(f *configs.File, older bool) {
 			f.AddWarning(path, "the password in %s begins or ends with white space; remove it unless it is part of the password", file)
 		}
 	}
-	checkSecret := func(path string, err error) {
-		switch {
-		case err == nil:
-		case older && errors.Is(err, errWeakSecret):
-			f.AddWarning(path, "%v; accepted only because this member was set up by release 0.1.0", err)
-		default:
-			f.AddFault(path, "%v", err)
-		}
-	}
 	secret("monitor.password_file", c.Monitor.PasswordFile)
 	for i, r := range c.Routes {
 		secret(fmt.Sprintf("routes[%d].password_file", i), r.PasswordFile)
@@ -108,12 +98,11 @@ func checkFiles(f *configs.File, older bool) {
 	checkPatroniFiles(f, secret)
 	if c.Monitor.RequireAuth == "" {
 		c.Monitor.RequireAuth = backend.RequireSCRAM
-		if older {
-			c.Monitor.RequireAuth = backend.RequireMD5
-		}
 	}
 	_, err := readToken(c.PCP.TokenFile)
-	checkSecret("pcp.token_file", err)
+	if err != nil {
+		f.AddFault("pcp.token_file", "%v", err)
+	}
 	if file := c.PCP.Pgpool.UsersFile; file != "" {
 		if _, err := pgpool.ReadUsers(file); err != nil {
 			f.AddFault("pcp.pgpool.users_file", "%v", err)
@@ -121,7 +110,10 @@ func checkFiles(f *configs.File, older bool) {
 	}
 	if c.Watchdog != nil && c.Watchdog.SecretFile != "" {
 		keys, err := readMemberKeys(c.Watchdog.SecretFile)
-		if checkSecret("watchdog.secret_file", err); secretfile.TwoKeys(keys) {
+		if err != nil {
+			f.AddFault("watchdog.secret_file", "%v", err)
+		}
+		if secretfile.TwoKeys(keys) {
 			f.AddWarning("watchdog.secret_file", "contains two secrets, and both are accepted; remove the old one when all members use the new one")
 			if secretfile.Trim(keys[0]) != keys[0] {
 				f.AddWarning("watchdog.secret_file", "the first line has white space or a byte order mark, which is part of the secret while there is a second line; remove it unless all members have it")
@@ -143,9 +135,6 @@ func checkFiles(f *configs.File, older bool) {
 	checkAuthorities(f, "backend_tls.ca_file", c.BackendTLS.CAFile)
 
 	builtIn := c.Auth.HBAFile == "" && c.Auth.SharedRules == ""
-	if older && builtIn {
-		f.AddWarning("auth.hba_file", "is not set, and this member was set up by release 0.1.0, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md")
-	}
 	var hba *auth.HBA
 	if c.Auth.SharedRules != "" {
 		hba, _ = auth.ParseSharedHBA(c.Auth.SharedRules, cluster.ClientRules) // configs.ParseShared has reported any error

@@ -42,10 +42,9 @@ type activeConfig struct {
 	maxClients      int                   // limit for the clients of an entry of clusters
 
 	// Only the configuration of main, which is the whole file, has the remaining fields.
-	keys         configs.Keys
-	files        map[string]fileDigest // referenced files that a reload rereads, by configuration key
-	firstRelease bool                  // the first release has created data_dir
-	compared     compared
+	keys     configs.Keys
+	files    map[string]fileDigest // referenced files that a reload rereads, by configuration key
+	compared compared
 
 	passwords map[string][sha256.Size]byte // see digestPasswords
 }
@@ -59,7 +58,7 @@ type fileDigest struct {
 // newActiveConfig returns the activeConfig of a whole file.
 func newActiveConfig(cfg *configs.Config) *activeConfig {
 	f := newClusterConfig(cfg)
-	f.keys, f.files, f.firstRelease = configs.KeysOf(cfg), digestFiles(cfg), fromFirstRelease(cfg.DataDir)
+	f.keys, f.files = configs.KeysOf(cfg), digestFiles(cfg)
 	f.compared, f.passwords = newCompared(f), digestPasswords(cfg)
 	return f
 }
@@ -186,7 +185,7 @@ func (f *activeConfig) proxy() proxy.Config {
 		Pool: f.Pool, Balance: f.Balance, Hold: f.Hold, Limits: f.Limits,
 		Routes: f.Routes, Unrouted: f.Unrouted, NoMain: !f.HasMain(), MaxClients: f.maxClients,
 		Member: f.Name, ReadAddresses: readAddresses(f.Config),
-		LogConnections: f.Log.Connections, LogSlow: f.Log.Slow, OwnRoles: ownRoles(f.Config), FirstRelease: f.firstRelease,
+		LogConnections: f.Log.Connections, LogSlow: f.Log.Slow, OwnRoles: ownRoles(f.Config),
 	}
 }
 

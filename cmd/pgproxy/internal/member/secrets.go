@@ -26,24 +26,22 @@ var errWeakSecret = errors.New("the secret is too easy to guess; generate one wi
 
 // readSecrets reads the secret files of a configuration.
 func readSecrets(c *configs.Config) (s secrets, err error) {
-	weakToo := fromFirstRelease(c.DataDir)
 	if c.Watchdog != nil {
-		if s.members, err = readMemberKeys(c.Watchdog.SecretFile); err != nil && (!weakToo || !errors.Is(err, errWeakSecret)) {
+		if s.members, err = readMemberKeys(c.Watchdog.SecretFile); err != nil {
 			return s, fmt.Errorf("read watchdog.secret_file: %w", err)
 		}
 	}
-	if s.token, err = readToken(c.PCP.TokenFile); err != nil && (!weakToo || !errors.Is(err, errWeakSecret)) {
+	if s.token, err = readToken(c.PCP.TokenFile); err != nil {
 		return s, fmt.Errorf("read pcp.token_file: %w", err)
 	}
-	err = nil
 	if c.Agent != nil {
 		s.replication, err = readSecret("agent.replication.password_file", c.Agent.Replication.PasswordFile)
 	}
 	return s, err
 }
 
-// readMemberKeys reads the one or two secrets in watchdog.secret_file. It returns them even if the error is
-// errWeakSecret. A weak secret is accepted if the file also has a strong one, so that it can be rotated.
+// readMemberKeys reads the one or two secrets in watchdog.secret_file. A weak secret is accepted if
+// the file also has a strong one, so that it can be rotated.
 func readMemberKeys(file string) ([]string, error) {
 	keys, err := secretfile.ReadKeys(file)
 	if err == nil {
@@ -55,8 +53,7 @@ func readMemberKeys(file string) ([]string, error) {
 	return keys, err
 }
 
-// readToken reads the operator token, or returns "" if file is empty. It returns the token even if the error
-// is errWeakSecret.
+// readToken reads the operator token, or returns "" if file is empty.
 func readToken(file string) (string, error) {
 	if file == "" {
 		return "", nil
