@@ -35,7 +35,7 @@ func (st *addrDrain) covers(c *client) bool {
 	return st.all || st.clients[c] || slices.Contains(st.addrs, arrivalAddr(c))
 }
 
-// drainCheckInterval is how often DrainAddrs checks whether the drained sessions are idle. leaveTimeout is
+// drainCheckInterval is how often drain checks whether the drained sessions are idle. leaveTimeout is
 // how long Server.Leave waits for the final error to be sent to the clients of an address that is being
 // removed.
 const (
@@ -47,16 +47,8 @@ const (
 // socket.
 func arrivalAddr(c *client) netip.Addr { return halfopen.AddrOf(c.raw.LocalAddr()) }
 
-// DrainAddrs stops the sessions on the given local addresses from starting new transactions, and makes new
-// sessions on them wait. It returns when all those sessions are idle or ctx is canceled. To end the drain,
-// call Leave if an address is removed from this host, or ResumeAddrs if none is.
-func (s *Server) DrainAddrs(ctx context.Context, addrs []netip.Addr) {
-	st := newAddrDrain()
-	st.addrs = addrs
-	s.drain(ctx, st)
-}
-
-// drain begins st and waits until its sessions are idle. If ctx is canceled first, it returns the busy ones.
+// drain keeps the sessions that st covers from starting new transactions, makes new ones wait, and waits until
+// all are idle. If ctx is canceled first, it returns the busy ones.
 func (s *Server) drain(ctx context.Context, st *addrDrain) (busy []*clientSession) {
 	s.replaceDrain(st)
 	tick := time.NewTicker(drainCheckInterval)
@@ -77,7 +69,7 @@ func (s *Server) busySessions(st *addrDrain) []*clientSession {
 	return slices.DeleteFunc(s.allSessions(), func(cs *clientSession) bool { return !st.covers(cs.client) || !cs.busy() })
 }
 
-// ResumeAddrs ends the drain that DrainAddrs or FinishTransactions started, so that the waiting sessions
+// ResumeAddrs ends the drain that FinishTransactions started, so that the waiting sessions
 // continue.
 func (s *Server) ResumeAddrs() { s.replaceDrain(nil) }
 

@@ -14,6 +14,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
+// drainAddrs drains the sessions on the given local addresses at once, which FinishTransactions does only at a suitable moment.
+func (s *Server) drainAddrs(ctx context.Context, addrs []netip.Addr) {
+	st := newAddrDrain()
+	st.addrs = addrs
+	s.drain(ctx, st)
+}
+
 // TestDrainAddrs checks that draining an address lets running transactions finish and holds new ones. The
 // sessions continue if the address stays, and get an error if it is removed.
 func TestDrainAddrs(t *testing.T) {
@@ -27,7 +34,7 @@ func TestDrainAddrs(t *testing.T) {
 	}
 	late, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
 	defer cancel()
-	l.DrainAddrs(late, local)
+	l.drainAddrs(late, local)
 	if late.Err() == nil {
 		t.Error("drained while a transaction is open")
 	}
@@ -39,7 +46,7 @@ func TestDrainAddrs(t *testing.T) {
 	drained := make(chan struct{})
 	go func() {
 		defer close(drained)
-		l.DrainAddrs(ctx, local)
+		l.drainAddrs(ctx, local)
 	}()
 	await.True(t, "the drain has begun", func() bool { return l.addrDrain.Load() != nil })
 	queued := execLater(t, idle, "INSERT INTO t VALUES (2)")
@@ -109,7 +116,7 @@ func TestDrainOfAnotherAddress(t *testing.T) {
 	l := newShared(t, nil)
 	conn := l.client()
 	other := netip.MustParseAddr("10.0.0.1")
-	l.DrainAddrs(t.Context(), []netip.Addr{other})
+	l.drainAddrs(t.Context(), []netip.Addr{other})
 	if _, err := conn.Exec(t.Context(), "INSERT INTO t VALUES (1)"); err != nil {
 		t.Error(err)
 	}

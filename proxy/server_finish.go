@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 )
 
-// An address can leave this host only at a moment when none of its sessions is in a transaction. DrainAddrs
+// An address can leave this host only at a moment when none of its sessions is in a transaction. A drain
 // creates such a moment, but it delays every client on the address for as long as the longest transaction
 // runs. FinishTransactions therefore serves clients normally while a long transaction is running, and drains
 // only when the drain is likely to be short.
@@ -37,7 +37,7 @@ type Finish struct {
 }
 
 // FinishTransactions waits until none of the selected sessions is in a transaction, and then keeps them from
-// starting one, as DrainAddrs does. It returns the number of sessions that are still busy when f.Limit has
+// starting one. It returns the number of sessions that are still busy when f.Limit has
 // passed or ctx is canceled. To end the drain, call Leave, LeaveAll or ResumeAddrs. Calls must not overlap.
 func (s *Server) FinishTransactions(ctx context.Context, f Finish) (unfinished int) {
 	ctx, cancel := context.WithTimeout(ctx, f.Limit)

@@ -77,7 +77,7 @@ func TestTurnAwaySparesOtherClusters(t *testing.T) {
 // TestTurnAwayEndsWaitingLogins checks the error of a login that waits for a server.
 func TestTurnAwayEndsWaitingLogins(t *testing.T) {
 	l := newShared(t, nil)
-	l.DrainAddrs(t.Context(), []netip.Addr{netip.MustParseAddr("127.0.0.1")})
+	l.drainAddrs(t.Context(), []netip.Addr{netip.MustParseAddr("127.0.0.1")})
 	login := make(chan error, 1)
 	go func() {
 		_, err := pgx.Connect(t.Context(), appDSN(l.Server, ""))

@@ -107,7 +107,7 @@ func (r *departureRig) beginPause() (end func()) {
 }
 
 func (r *departureRig) beginDrain() (end func()) {
-	r.DrainAddrs(r.t.Context(), []netip.Addr{netip.MustParseAddr("127.0.0.1")})
+	r.drainAddrs(r.t.Context(), []netip.Addr{netip.MustParseAddr("127.0.0.1")})
 	return r.ResumeAddrs
 }
 

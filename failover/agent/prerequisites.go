@@ -134,20 +134,7 @@ type Servers struct {
 // Missing returns the missing prerequisites and the unsafe settings of a server whose agent is not running.
 // It also reports unreachable servers, because no health checks are running that would do so. If the local
 // server cannot be queried, Missing returns an error together with the results from the other servers.
-//
-// servers is a Servers, only its Backends, or nil. Released versions have declared either type, and only an interface
-// accepts the calls of both.
-func Missing(ctx context.Context, cfg Config, backend, password string, servers any, bounds Bounds) ([]string, error) {
-	var s Servers
-	switch servers := servers.(type) {
-	case nil:
-	case Servers:
-		s = servers
-	case []cluster.Backend:
-		s.Backends = servers
-	default:
-		return nil, fmt.Errorf("servers has the type %T, but must be agent.Servers or a slice of backends", servers)
-	}
+func Missing(ctx context.Context, cfg Config, backend, password string, s Servers, bounds Bounds) ([]string, error) {
 	a := assemble(cfg, Deps{Backend: backend, Password: password, Bounds: func() Bounds { return bounds }, ReplicationAddress: s.ReplicationAddress}, "")
 	texts, err := a.readiness.Missing(ctx, s.Backends, s.Identified)
 	return append(texts, a.Weaknesses(ctx)...), err

@@ -69,23 +69,6 @@ func TestUnreachableServers(t *testing.T) {
 	}
 }
 
-// TestMissingAcceptsReleasedCalls passes the servers as programs for releases 1.0.0 and 1.0.1 do.
-func TestMissingAcceptsReleasedCalls(t *testing.T) {
-	backends := []cluster.Backend{{Name: "h2", Address: pgtest.FreePort(t).Address()}}
-	cfg := Default()
-	cfg.Connect = "host=" + t.TempDir()
-	for _, tt := range []struct {
-		servers   any
-		notices   int
-		wrongType bool
-	}{{nil, 0, false}, {backends, 1, false}, {Servers{Backends: backends}, 1, false}, {&Servers{Backends: backends}, 0, true}} {
-		got, err := Missing(t.Context(), cfg, "h1", "", tt.servers, Bounds{})
-		if len(got) != tt.notices || err == nil || strings.Contains(err.Error(), "has the type") != tt.wrongType {
-			t.Errorf("Missing with %T = %q, %v, want %d notices, and an error about the type: %t", tt.servers, got, err, tt.notices, tt.wrongType)
-		}
-	}
-}
-
 // TestLacksOfOneServerOnTwoHosts checks that the prerequisites of streaming replication do not apply between
 // the two hosts of a DRBD disk, only one of which runs a server.
 func TestLacksOfOneServerOnTwoHosts(t *testing.T) {

@@ -94,7 +94,7 @@ func TestAwaits(t *testing.T) {
 	client("Q SET work_mem = 1")
 	server("C SET", "Z I")
 	want("between statements", false, None)
-	p.core.ServerClosed(Primary)
+	p.core.ServerLost(Primary, LossPlain)
 	client("Q EXECUTE p")
 	attach()
 	want("while the settings are restored", true, None)

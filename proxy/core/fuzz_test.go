@@ -136,7 +136,7 @@ func (f *feed) step(t *testing.T, o byte) string {
 	case 2:
 		slot = Standby
 	case 4:
-		f.core.ServerClosed(Standby)
+		f.core.ServerLost(Standby, LossPlain)
 	case 5:
 		if want := f.core.Requests().Conn; want.Slot != None {
 			f.core.Attach(want.Slot, Attachment{Backend: want.Standby, ID: uint64(o), Fresh: o&8 == 0})

@@ -169,7 +169,7 @@ func (s *simulation) loseServer() bool {
 	if stops {
 		s.server(Primary, pgwire.AppendError(nil, "FATAL", "57P01", "text", "", ""))
 	}
-	s.core.ServerClosed(slot)
+	s.core.ServerLost(slot, LossPlain)
 	s.collect()
 	if stops {
 		s.core.ShutdownChecked(false)

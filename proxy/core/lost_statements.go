@@ -28,10 +28,7 @@ import (
 // These rules require that the session's state can be restored on another server. Otherwise the session ends
 // (lost_state.go). It also ends if a failed batch would have changed that state (missed_context.go).
 
-// ServerClosed informs the core that the server connection in slot has been closed.
-func (c *Core) ServerClosed(slot Slot) { c.ServerLost(slot, LossPlain) }
-
-// ServerLost is like ServerClosed, for a caller that knows the kind of loss.
+// ServerLost informs the core that the server connection in slot has been closed, and of the kind of loss.
 func (c *Core) ServerLost(slot Slot, loss Loss) { c.serverLost(slot, loss, "") }
 
 // closeConn asks the proxy to close an unusable connection and treats it as lost. why is the reason given in

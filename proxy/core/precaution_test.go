@@ -36,7 +36,7 @@ func TestLossDuringPrecaution(t *testing.T) {
 			}
 			changed, p.env.readings = tc.changed, catalogReads
 			p.core.Settle()
-			p.core.ServerClosed(Primary)
+			p.core.ServerLost(Primary, LossPlain)
 			if got := p.core.phase == sessionOpen; got != tc.survives {
 				t.Errorf("%s, after %d catalog reads: the session survives = %t, want %t", name, catalogReads, got, tc.survives)
 			} else if got {
@@ -69,7 +69,7 @@ func TestLossOfPresumedRead(t *testing.T) {
 			p.env.proof, p.env.adjust = 0, tc.sent
 			p.step([]string{"Q SELECT * FROM t"}, nil)
 			p.env.adjust = tc.lost
-			p.core.ServerClosed(Primary)
+			p.core.ServerLost(Primary, LossPlain)
 			if got := p.core.phase == sessionOpen && p.core.exchange.replayPending(); got != tc.repeated {
 				t.Errorf("%s, AsksLater %t: the read is repeated = %t, want %t", name, asksLater, got, tc.repeated)
 			}

@@ -106,7 +106,7 @@ func (c *Core) handleStandbyFatal(code string) bool {
 		timedOut = c.exchange.answeringStandbyTx() && !c.exchange.replayPending()
 	}
 	if !timedOut {
-		return false // ServerClosed will handle the lost connection
+		return false // ServerLost will handle the lost connection
 	}
 	c.env.Failed(Standby, true)
 	c.phase = sessionClosed

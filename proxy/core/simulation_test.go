@@ -221,7 +221,7 @@ func (s *simulation) step() bool {
 	if sv != nil && sv.ended && len(sv.out) == 0 {
 		s.note("%v closes the connection", slot)
 		s.forget(slot)
-		s.core.ServerClosed(slot)
+		s.core.ServerLost(slot, LossPlain)
 		s.collect()
 		return true
 	}
@@ -257,7 +257,7 @@ func (s *simulation) step() bool {
 		if s.faults && s.servers[Standby] != nil && !s.rowSeen && s.r.IntN(30) == 0 {
 			s.note("lose standby")
 			s.forget(Standby)
-			s.core.ServerClosed(Standby)
+			s.core.ServerLost(Standby, LossPlain)
 			s.collect()
 			return true
 		}
@@ -281,7 +281,7 @@ func (s *simulation) primaryLeaves() {
 	if s.faults && s.servers[Primary] != nil && !s.core.OnPrimary() && s.core.settings.pins&pinBound == 0 && s.r.IntN(4) == 0 {
 		s.note("lose primary")
 		s.forget(Primary)
-		s.core.ServerClosed(Primary)
+		s.core.ServerLost(Primary, LossPlain)
 		s.collect()
 		return
 	}

@@ -73,7 +73,7 @@ func TestLossDuringUnclassified(t *testing.T) {
 		p.want("in a transaction", p.step([]string{"Q BEGIN"}, []string{"C BEGIN", "Z T"}), false)
 		p.want("in a transaction", p.step([]string{"Q INSERT INTO t VALUES (1)"}, []string{"C INSERT 0 1", "Z T"}), false)
 		p.env.catalog = lbtest.Catalog(lbtest.Schema{Functions: []lbtest.Function{{Name: "later", Volatile: true, Opaque: !harmless}}})
-		p.core.ServerClosed(Primary)
+		p.core.ServerLost(Primary, LossPlain)
 		if goesOn := p.core.phase == sessionOpen; goesOn != harmless {
 			t.Errorf("after a harmless function %v: the session goes on: %v", harmless, goesOn)
 		}

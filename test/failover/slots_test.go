@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -297,7 +298,9 @@ func TestProtectedSlotAhead(tt *testing.T) {
 	t.awaitSlots(standby, "stream lost; subscription lost")
 	await.Until(t, "clients are admitted", func(ctx context.Context) error {
 		nodes, err := t.in.Nodes(ctx)
-		if err == nil && !slices.ContainsFunc(nodes, func(n rig.Node) bool { return n.Role == "primary" && n.Status == "up" && n.Address != h1.IP+":5432" }) {
+		if err == nil && !slices.ContainsFunc(nodes, func(n clusterstatus.Node) bool {
+			return n.Role == "primary" && n.Status == "up" && n.Address != h1.IP+":5432"
+		}) {
 			err = fmt.Errorf("the servers are %v", nodes)
 		}
 		return err

@@ -388,7 +388,3 @@ func (p *Proxy) stop(t *testing.T) {
 		t.Logf("pgproxy's log:\n%s", p.log)
 	}
 }
-
-// BinaryVariable is the environment variable that names an existing pgproxy binary. If it is set, the tests
-// use that binary instead of building one.
-const BinaryVariable = build.Variable

@@ -31,12 +31,24 @@ func TestNewRefuses(t *testing.T) {
 		{Config{Address: text4, Interface: "eth0", Check: []string{vip4}}, "is the virtual IP itself"},
 		{Config{Address: text4, Interface: "eth0", Up: []string{""}}, "vip[0].up: the command is empty"},
 	} {
-		if _, err := New([]Config{c.cfg}, Deps{}); err == nil || !strings.Contains(err.Error(), c.want) {
+		if _, err := NewGroup([]Config{c.cfg}, Deps{}); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%+v: want an error with %q, got %v", c.cfg, c.want, err)
 		}
 	}
-	_, err := New([]Config{eth4, {Address: "10.77.0.100/25", Interface: "eth1"}}, Deps{})
+	_, err := NewGroup([]Config{eth4, {Address: "10.77.0.100/25", Interface: "eth1"}}, Deps{})
 	if want := `vip[1].address: "10.77.0.100" is already used by vip[0]`; err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("want an error with %q, got %v", want, err)
 	}
+}
+
+// newTestHolder returns a Holder that belongs to no Group.
+func newTestHolder(cfgs []Config, deps Deps) (*Holder, error) {
+	if err := validate(cfgs); err != nil {
+		return nil, err
+	}
+	m, err := newMetrics(deps.Registerer, cfgs)
+	if err != nil {
+		return nil, err
+	}
+	return newHolder(cfgs, deps, m), nil
 }

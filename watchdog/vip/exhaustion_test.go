@@ -15,7 +15,7 @@ import (
 // TestInterfaceNotRead checks that an interface whose state cannot be read is not treated as missing, so that
 // its addresses stay.
 func TestInterfaceNotRead(t *testing.T) {
-	h, err := New([]Config{{Address: text4, Interface: "lo"}}, Deps{
+	h, err := newTestHolder([]Config{{Address: text4, Interface: "lo"}}, Deps{
 		Hardware: func() []string { return nil }, Logger: slog.New(slog.DiscardHandler), Registerer: prometheus.NewRegistry(),
 	})
 	if err != nil {

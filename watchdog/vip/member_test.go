@@ -73,7 +73,7 @@ func memberMain(text string) error {
 	until, hardware, given, changed := map[string]time.Time{}, []string(nil), false, make(chan struct{})
 	kept, tolerance := map[string]bool{}, time.Duration(0)
 	reg := prometheus.NewRegistry()
-	h, err := New(cfgs, Deps{
+	h, err := newTestHolder(cfgs, Deps{
 		Wanted: func(a string) time.Time {
 			mu.Lock()
 			defer mu.Unlock()

@@ -3,7 +3,6 @@ package vip
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -65,18 +64,6 @@ type Holder struct {
 		members           map[string]bool  // all MAC addresses that Deps.Hardware has ever returned
 	}
 	linksChanged *notify.Notifier
-}
-
-// New validates the configuration and returns a Holder. The Holder does nothing until Run is called.
-func New(cfgs []Config, deps Deps) (*Holder, error) {
-	if err := validate(cfgs); err != nil {
-		return nil, fmt.Errorf("configure virtual IPs: %w", err)
-	}
-	m, err := newMetrics(deps.Registerer, cfgs)
-	if err != nil {
-		return nil, err
-	}
-	return newHolder(cfgs, deps, m), nil
 }
 
 func newHolder(cfgs []Config, deps Deps, m *metrics) *Holder {

@@ -47,11 +47,8 @@ func (c *Cluster) Environment() []string {
 	}
 }
 
-// Node is one row of SHOW pool_nodes.
-type Node clusterstatus.Node
-
 // Nodes runs SHOW pool_nodes on the member that holds the virtual IP.
-func (c *Cluster) Nodes(ctx context.Context) ([]Node, error) {
+func (c *Cluster) Nodes(ctx context.Context) ([]clusterstatus.Node, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	conn, err := pgx.ConnectConfig(ctx, c.ServiceConfig(2*time.Second))
@@ -63,18 +60,18 @@ func (c *Cluster) Nodes(ctx context.Context) ([]Node, error) {
 }
 
 // ShowNodes runs SHOW pool_nodes on a connection to pgproxy.
-func ShowNodes(ctx context.Context, conn *pgconn.PgConn) ([]Node, error) {
+func ShowNodes(ctx context.Context, conn *pgconn.PgConn) ([]clusterstatus.Node, error) {
 	results, err := conn.Exec(ctx, "SHOW pool_nodes").ReadAll()
 	if err != nil {
 		return nil, fmt.Errorf("show nodes: %w", err)
 	}
-	var nodes []Node
+	var nodes []clusterstatus.Node
 	for _, row := range results[0].Rows {
 		column := map[string]string{}
 		for i, field := range results[0].FieldDescriptions {
 			column[field.Name] = string(row[i])
 		}
-		nodes = append(nodes, Node{
+		nodes = append(nodes, clusterstatus.Node{
 			Address: net.JoinHostPort(column["hostname"], column["port"]), Status: column["status"],
 			Role: column["role"], Replication: column["replication_state"],
 		})

@@ -40,15 +40,10 @@ func (c *Cluster) ShowsPrimary(ctx context.Context, want *Host) error {
 	return err
 }
 
-func (c *Cluster) replicating(ctx context.Context) (Node, error) {
+func (c *Cluster) replicating(ctx context.Context) (clusterstatus.Node, error) {
 	nodes, err := c.Nodes(ctx)
 	if err != nil {
-		return Node{}, err
+		return clusterstatus.Node{}, err
 	}
-	var all []clusterstatus.Node
-	for _, n := range nodes {
-		all = append(all, clusterstatus.Node(n))
-	}
-	primary, err := clusterstatus.Replicating(all)
-	return Node(primary), err
+	return clusterstatus.Replicating(nodes)
 }

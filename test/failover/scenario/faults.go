@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/clusterstatus"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -315,7 +316,7 @@ func promoteByHand(t target) injection {
 					return err
 				}
 				nodes, err := t.Nodes(ctx)
-				if err == nil && slices.ContainsFunc(nodes, func(n rig.Node) bool {
+				if err == nil && slices.ContainsFunc(nodes, func(n clusterstatus.Node) bool {
 					return n.Role == "primary" && n.Status == "up" && strings.HasPrefix(n.Address, standby.IP+":")
 				}) {
 					return nil // a failover has made this server the real primary

@@ -57,7 +57,7 @@ type Scenario struct {
 // Run is one execution of a scenario.
 type Run struct {
 	*rig.Cluster
-	Writer *Writer
+	Writer *ledger.Writer
 	Log    func(format string, args ...any)
 
 	Primary *rig.Host // the primary before the failure
@@ -93,7 +93,7 @@ type Mark struct {
 
 // Result holds the measurements of one run.
 type Result struct {
-	Account Account
+	Account ledger.Account
 	Marks   []Mark
 }
 

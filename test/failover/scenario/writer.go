@@ -23,27 +23,8 @@ const (
 	commitsLocally = "-local"
 )
 
-// These names are part of the released API. Package internal/testing/ledger defines and documents them.
-type (
-	Account = ledger.Account
-	Outcome = ledger.Outcome
-	Row     = ledger.Row
-	Writer  = ledger.Writer
-)
-
-// These are the values of Outcome.
-const (
-	OutcomeUnset = ledger.OutcomeUnset
-	Acked        = ledger.Acked
-	Failed       = ledger.Failed
-	Unknown      = ledger.Unknown
-)
-
-// Table creates the table that holds the rows of all writers.
-const Table = ledger.Table
-
 // NewWriter returns a writer with statementTimeout that inserts a row at the given interval.
-func NewWriter(name string, every time.Duration, config func() *pgx.ConnConfig) *Writer {
+func NewWriter(name string, every time.Duration, config func() *pgx.ConnConfig) *ledger.Writer {
 	return ledger.NewWriter(ledger.Options{Name: name, Connect: connectWith(config), Every: every, Timeout: statementTimeout})
 }
 
