@@ -179,10 +179,14 @@ lint: $(TOOLS)/.installed ## run gofumpt, gofmt, go vet, staticcheck and apidiff
 	@# gofumpt has its own copy of Go's printer, which aligns some tables differently, and it skips testdata.
 	@unformatted=$$($(LESS_GC) "$$(go env GOROOT)/bin/gofmt" -l .) || exit 1; if [ -n "$$unformatted" ]; then echo "not formatted by gofmt (where gofumpt disagrees, split the table with an empty line):"; echo "$$unformatted"; exit 1; fi
 	$(COMPILE) go vet -vettool=$(TOOLS)/vet ./...
-	$(COMPILE) $(TOOLS)/apicheck tools/apicheck/*.gz
+	$(COMPILE) tools/api/check.sh $(TOOLS)/apidiff
 
-$(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go $(wildcard tools/apicheck/*.go)
-	$(COMPILE) GOBIN=$(TOOLS) go -C tools $(INSTALL) tool ./vet ./apicheck
+.PHONY: api-baseline
+api-baseline: $(TOOLS)/.installed ## record the Go API that make lint compares with
+	$(COMPILE) tools/api/check.sh $(TOOLS)/apidiff -write
+
+$(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go
+	$(COMPILE) GOBIN=$(TOOLS) go -C tools $(INSTALL) tool ./vet
 	@touch $@
 
 # OF selects the benchmark, and BENCH passes flags to it (BENCH=-h lists them). docs/dev/benchmarking.md has examples.

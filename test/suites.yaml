@@ -78,14 +78,13 @@ names:
 
 suites:
   - name: lint
-    about: formatting, go vet, staticcheck, the released Go API, the directions of imports, and this table
+    about: formatting, go vet, staticcheck, the Go API of pcp, the directions of imports, and this table
     stage: commit
     takes: 1m
-    folders: "*.go go.mod go.sum tools/go.mod tools/go.sum tools/apicheck test/suites.yaml test/needs.mk Makefile"
+    folders: "*.go go.mod go.sum tools/go.mod tools/go.sum tools/api/check.sh tools/api/pcp.gz tools/api/page.gz test/suites.yaml test/needs.mk Makefile"
     steps:
       - shell: make lint
       - test: internal/archtest test/suites
-      - test: tools/apicheck
       - {test: test/failover/scenario test/failover/internal/partial, run: ^TestAllowedWaits$|^TestManualListsEachException$}
 
   - name: short
