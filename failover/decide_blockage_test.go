@@ -89,6 +89,7 @@ func TestBlockageSwitchover(t *testing.T) {
 	checkHostsVariants(t, target, (*threeHosts).blockPrimary, []hostsVariant[string]{
 		{"the primary admits no new connection", nil, "h2"},
 		{"the first standby cannot write", func(c *threeHosts) { c.local("m2").Storage = "its disk is full" }, "h3"},
+		{"its disk hangs", func(c *threeHosts) { c.local("m2").DiskHangs = 3 * time.Second }, "h3"},
 		{"it is far behind", func(c *threeHosts) { c.probes("h2", func(s *cluster.ProbeResult) { s.LagBytes = 2 * maxLag }) }, "h3"},
 		{"it is blocked too", func(c *threeHosts) { c.block("h2", cluster.RejectedConnection, time.Second, "m1", "m3") }, "h3"},
 		{"the blockage is short", func(c *threeHosts) { c.block("h1", cluster.RejectedConnection, time.Second, "m2", "m3") }, ""},

@@ -78,7 +78,8 @@ func TestPassAgreesOnAddresses(t *testing.T) {
 	}, []hostsVariant[string]{
 		{"all members list another address", nil, changed},
 		{"one lists the old address", func(c *threeHosts) { c.reports["m3"].Links[0].Address = old }, old},
-		{"that member is unreachable", func(c *threeHosts) { c.reports["m3"].Links[0].Address = old; c.lastReported("m3", time.Second) }, changed},
+		{"one lists none", func(c *threeHosts) { c.reports["m3"].Links = nil }, old},
+		{"a member with the old address is unreachable", func(c *threeHosts) { c.reports["m3"].Links[0].Address = old; c.lastReported("m3", time.Second) }, changed},
 		{"only a witness is a reachable voter", func(c *threeHosts) { c.Voters, c.reports["m2"].Witness = []string{"m2"}, true }, old},
 	})
 }

@@ -83,7 +83,8 @@ func TestProgressReplacesRecoveringPrimary(t *testing.T) {
 		{"the standbys have much to replay", func(c *threeHosts) { c.local("m2").ReplayTime, c.local("m3").ReplayTime = time.Minute, time.Minute }, false},
 		{"they cannot write", func(c *threeHosts) { c.local("m2").Storage, c.local("m3").Storage = "full", "full" }, false},
 		{"the primary is on a DRBD disk", func(c *threeHosts) {
-			c.State.Disk = &diskowner.Disk{Hosts: []string{"h1", "h3"}, Holder: "h1", Term: 1, Current: []string{"h1", "h3"}}
+			c.State.Disk = &diskowner.Disk{Hosts: []string{"h1", "h3"}, Holder: "h1", Standby: "h2", Term: 1, Current: []string{"h1", "h3"}}
+			c.markDown("h1", time.Minute)
 			c.local("m3").Server, c.local("m3").Disk = cluster.ServerStopped, &cluster.LocalDisk{Resource: "r0", State: "UpToDate"}
 		}, false},
 	})

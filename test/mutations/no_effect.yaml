@@ -41,6 +41,72 @@
     A host's own address is always listed, and the host never queries it, so neither step of the block applies to the
     founder. The operand states that the block is the rule for the other hosts.
 
+- package: failover
+  function: pass.configsAgree
+  operand: '!ok'
+  condition: '!ok || r.Config != p.in.Config'
+  argument: A missing report has an empty fingerprint, which differs from the leader's. The operand keeps the rule from relying on that.
+- package: failover
+  function: pass.observedPrimaries
+  operand: '!ok'
+  condition: '!ok || !p.seenAsPrimary(o)'
+  argument: The prober reports a role only if the probe ran its query. The operand is a second safeguard against adopting a server that does not.
+- package: failover
+  function: pass.whyBlocked
+  operand: 'other.Name != b.Name'
+  condition: 'other.Name != b.Name && other.Up() && len(users) >= p.majority()'
+  argument: Each member in why.Members has a lasting blockage to b, so canUse is false for b. The operand states that the rule needs another server.
+- package: failover
+  function: pass.whyBlocked
+  operand: 'len(why.Members) < p.majority()'
+  condition: '!p.managed() || len(why.Members) < p.majority() || !slices.ContainsFunc(p.activeBackends(), isUsable)'
+  argument: isUsable needs a majority among why.Members. The operand states the first half of the rule, and saves that search.
+- package: failover
+  function: replaceBlockedPrimary
+  operand: 'p.state.Operation != nil'
+  condition: 'old == nil || p.state.Operation != nil || p.state.OnDisk(old.Name) || p.agentReport(old) == nil'
+  argument: handoverTarget names no target during an operation. The operand is a second safeguard for S3.
+- package: failover
+  function: pass.choose
+  operand: 'len(sound) == len(reported)'
+  condition: 'best != nil || len(sound) == len(reported)'
+  argument: Without a pending rebuild, the second call of mostAdvanced has the same arguments and result. The operand saves that call.
+- package: failover
+  function: hostLost
+  operand: 'e.voters >= 3'
+  condition: 'memberGivenUp && e.voters >= 3'
+  argument: A silent voter has no view, so fewer than three voters leave no majority of views. The operand states the rule for a pair.
+- package: failover
+  function: quarantineKeptCommits
+  operand: 'p.state.KeepsCommits(b.Name)'
+  condition: 'l.Expendable && p.state.KeepsCommits(b.Name)'
+  argument: Ending a problem that is not recorded changes nothing, and propose drops such a command. The operand saves a call of Apply.
+- package: failover
+  function: recordTolerance
+  operand: 'c.Tolerance != p.state.Tolerance'
+  condition: 'c.Tolerance != p.state.Tolerance && !slices.ContainsFunc(p.in.Voters, p.interrupted)'
+  argument: Recording the same tolerance changes nothing, and propose drops such a command. The operand saves a call of Apply in each pass.
+- package: failover
+  function: pass.evidence
+  operand: '!p.in.Known.Promoted.IsZero()'
+  condition: 'b.Name == p.in.State.Primary && !p.in.Known.Promoted.IsZero()'
+  argument: The time since the zero time exceeds the minute of AfterPromotion. The operand keeps the rule from relying on that.
+- package: failover
+  function: pass.sinceLastWALMessage
+  operand: 'p.in.Known.Heard.IsZero()'
+  condition: 'b.Name != p.in.State.Primary || p.in.Known.Heard.IsZero()'
+  argument: The time since the zero time saturates at the value of forever. The operand keeps the rule from relying on that.
+- package: failover
+  function: pass.agentReport
+  operand: 'b.Agent == ""'
+  condition: 'b == nil || b.Agent == "" || !p.in.present(b.Agent)'
+  argument: No member has an empty name, so there is no such report. The operand states the case of a backend without an agent.
+- package: failover
+  function: pass.agentJustSilent
+  operand: 'gone'
+  condition: 'gone && p.in.Now.Sub(since) < p.in.timers().ProbeExpiry()'
+  argument: Unless the agent is gone, since is the zero time, which is older than every probe. The operand keeps the rule from relying on that.
+
 - package: failover/agent/plan
   function: NextSlots
   operand: 'v.Standby'
