@@ -11,7 +11,10 @@ import (
 func TestLevelOfACommand(t *testing.T) {
 	for level, commands := range map[int][]Command{
 		0: {
-			{Kind: KindBegin}, {Kind: KindClearPrimary}, {Kind: KindMarkRebuild}, {Kind: KindSetFailover, Off: true},
+			{Kind: KindBegin},
+			{Kind: KindClearPrimary},
+			{Kind: KindMarkRebuild},
+			{Kind: KindSetFailover, Off: true},
 			{Kind: KindDetach, Reason: "ordered"},
 		},
 		Release020: {
@@ -24,19 +27,24 @@ func TestLevelOfACommand(t *testing.T) {
 			{Kind: KindAdoptPrimary, Override: true}, {Kind: KindMarkRebuild, Off: true}, {Kind: KindCatchUp, CatchUp: &CatchUp{}},
 		},
 		Release110: {
-			{Kind: KindClearPrimary, Override: true}, {Kind: KindMarks, Marks: &Marks{}}, {Kind: KindBegin, Upgrade: &Upgrade{}},
+			{Kind: KindClearPrimary, Override: true},
+			{Kind: KindMarks, Marks: &Marks{}},
+			{Kind: KindBegin, Upgrade: &Upgrade{}},
 			{Kind: KindBegin, Cause: &cause.Cause{Code: cause.Ordered}},
 		},
 		Release120: {
 			{Kind: KindGuarantee, Chosen: &Chosen{Rule: SyncRule{OtherSite: true}}},
-			{Kind: KindCatchUp, CatchUp: &CatchUp{Limited: true}}, {Kind: KindCatchUp, CatchUp: &CatchUp{Limited: true, Near: true}},
+			{Kind: KindCatchUp, CatchUp: &CatchUp{Limited: true}},
+			{Kind: KindCatchUp, CatchUp: &CatchUp{Limited: true, Near: true}},
 			{Kind: KindTrouble, Cause: &cause.Cause{Inner: &cause.Cause{Code: cause.RefusesLogins}}},
-			{Kind: KindBegin, Upgrade: &Upgrade{Shared: &Shared{}}}, {Kind: KindBegin, Upgrade: &Upgrade{Link: "h2"}},
+			{Kind: KindBegin, Upgrade: &Upgrade{Shared: &Shared{}}},
+			{Kind: KindBegin, Upgrade: &Upgrade{Link: "h2"}},
 			{Kind: KindAdvance, Upgrade: &Upgrade{Crashed: true}},
 		},
 		Release130: {
 			{Kind: KindBegin, Override: true},
-			{Kind: KindCatchUp, CatchUp: &CatchUp{Limited: true, Sooner: true}}, {Kind: KindCatchUp, CatchUp: &CatchUp{Limited: true, Named: true}},
+			{Kind: KindCatchUp, CatchUp: &CatchUp{Limited: true, Sooner: true}},
+			{Kind: KindCatchUp, CatchUp: &CatchUp{Limited: true, Named: true}},
 		},
 		Release150: {{Kind: KindMarks, Marks: &Marks{Commits: &Commits{}}}},
 	} {
