@@ -60,14 +60,22 @@ func (a *Agent) readLoss(ctx context.Context, timeline uint32, left cluster.LSN)
 	ctx, cancel := context.WithTimeout(ctx, lossTimeout)
 	defer cancel()
 	wal, err := a.stoppedWAL(ctx)
-	if err != nil || wal.End <= left {
+	if err != nil {
 		return cluster.Loss{}, err
+	} else if wal.End <= left {
+		return cluster.Loss{}, wal.Verify(ctx, left)
 	}
 	// pg_waldump reports an error when it reaches the end of the WAL, and a different error if no record
 	// follows the start position.
 	out, err := wal.Dump(ctx, timeline, left, wal.End, "--stats=record").Output()
 	if ctx.Err() != nil {
 		return cluster.Loss{}, fmt.Errorf("run pg_waldump: %w", ctx.Err())
+	}
+	// Statistics that end early may end at damage, and would then understate the loss.
+	if err != nil || wal.End < wal.Flushed {
+		if err := wal.Verify(ctx, left); err != nil {
+			return cluster.Loss{}, err
+		}
 	}
 	if loss, ok := parseLoss(string(out)); ok {
 		return loss, nil

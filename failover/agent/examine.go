@@ -18,7 +18,13 @@ func (a *Agent) examine(ctx context.Context, t *task) error {
 	}
 	e := plan.Examined{Of: t.step.Surplus}
 	e.Commits, e.Span, err = wal.Span(ctx, e.Of.From, e.Of.Limit)
-	if e.Gone = errors.Is(err, commits.ErrGone); err != nil && !e.Gone {
+	switch {
+	case errors.Is(err, commits.ErrGone):
+		e.Gone = true
+	case errors.Is(err, commits.ErrDamaged):
+		a.log.Warn("cannot read all the WAL that the cluster lacks", "err", err)
+		e.Damaged = true
+	case err != nil:
 		return err
 	}
 	t.examined = e
@@ -37,7 +43,7 @@ func (a *Agent) stoppedWAL(ctx context.Context) (commits.WAL, error) {
 	}
 	return commits.WAL{
 		Command: a.server.Command, DataDir: a.server.DataDir(), Segment: control.SegmentSize,
-		Timeline: own.Timeline, History: own.History, End: own.High,
+		Timeline: own.Timeline, History: own.History, End: own.High, Flushed: control.Flushed(),
 	}, nil
 }
 

@@ -64,7 +64,7 @@ func (a *Agent) walEndAfter(ctx context.Context, from cluster.LSN, segment uint6
 	for len(files) > 0 {
 		last := files[len(files)-1]
 		files = files[:len(files)-1]
-		if end, err := a.lastRecordEnd(ctx, filepath.Join(dir, last), segment); end > from || err != nil {
+		if end, err := a.lastRecordEnd(ctx, filepath.Join(dir, last), from, segment); end > from || err != nil {
 			return end, err
 		}
 	}
@@ -103,10 +103,10 @@ func newestSegment(dir string, timeline uint32, number, segment uint64) (file st
 var waldumpRecord = regexp.MustCompile(`len \(rec/tot\): *\d+/ *(\d+),.* lsn: ([0-9A-F]+/[0-9A-F]+),`)
 
 // lastRecordEnd returns the end of the last complete record that begins in a WAL segment, or 0 if no record
-// begins there.
-func (a *Agent) lastRecordEnd(ctx context.Context, file string, segment uint64) (end cluster.LSN, err error) {
-	last := ""
-	err = local.RunChild(ctx, a.server.Command(ctx, "pg_waldump", file), func(line string) {
+// begins there. It skips the records before from, because damage among those does not stop the replay.
+func (a *Agent) lastRecordEnd(ctx context.Context, file string, from cluster.LSN, segment uint64) (end cluster.LSN, err error) {
+	last, first := "", max(from, datadir.ParseWALFile(filepath.Base(file), segment).Start)
+	err = local.RunChild(ctx, a.server.Command(ctx, "pg_waldump", "--start="+first.String(), file), func(line string) {
 		if strings.HasPrefix(line, "rmgr:") {
 			last = line
 		}

@@ -45,7 +45,7 @@ func readWALExtent(dataDir string, from cluster.LSN) (*cluster.WALExtent, error)
 		})
 		var extent *cluster.WALExtent
 		if n > 0 && r.read(dir, files[n-1].Name(), 0) {
-			extent = r.extent(dir, files[n-1].Name())
+			extent = r.extent(dir, files[n-1].Name(), from)
 			extent.High = max(extent.High, from)
 			extent.History, err = pgwal.HistoryOf(dataDir, extent.Timeline)
 		}
@@ -93,11 +93,16 @@ func (r *pageReader) uint32(at uint64) uint64 { return uint64(binary.NativeEndia
 
 func (r *pageReader) uint64(at uint64) uint64 { return binary.NativeEndian.Uint64(r.page[at:]) }
 
-// extent returns the end of the WAL in the segment whose first page r holds.
-func (r *pageReader) extent(dir, name string) *cluster.WALExtent {
+// extent returns the end of the WAL in the segment whose first page r holds. The search begins at from if that
+// page is written, so that it does not take an earlier damaged page for the end.
+func (r *pageReader) extent(dir, name string, from cluster.LSN) *cluster.WALExtent {
 	e := &cluster.WALExtent{SystemID: r.uint64(pgwal.PageHeader), Timeline: r.timeline}
 	segmentEnd := r.address + cluster.LSN(r.segment)
-	last := sort.Search(int(r.segment/pgwal.PageSize)-1, func(i int) bool { return !r.read(dir, name, i+1) })
+	known := 0
+	if n := int((from - r.address) / pgwal.PageSize); r.address < from && from < segmentEnd && r.read(dir, name, n) {
+		known = n
+	}
+	last := sort.Search(int(r.segment/pgwal.PageSize)-1, func(i int) bool { return i >= known && !r.read(dir, name, i+1) })
 	if !r.read(dir, name, last) {
 		r.err = errors.Join(r.err, fmt.Errorf("%s has changed", name))
 		return e

@@ -61,7 +61,7 @@ func TestNext(t *testing.T) {
 				v.Tried[s.Action] = Attempt{For: s.For, Final: true}
 			case "examined":
 				var span int
-				v.Examined = Examined{Of: Next(v).Surplus, Commits: d.MaybeScanArgs(t, "span", &span), Gone: d.HasArg("gone")}
+				v.Examined = Examined{Of: Next(v).Surplus, Commits: d.MaybeScanArgs(t, "span", &span), Gone: d.HasArg("gone"), Damaged: d.HasArg("damaged")}
 				v.Examined.Span = time.Duration(span) * time.Second
 			case "clock":
 				n, err := strconv.Atoi(d.CmdArgs[0].Key)

@@ -28,6 +28,7 @@ type Examined struct {
 	Commits bool          // the surplus has a commit of an application
 	Span    time.Duration // from the first such commit to the last; a lower bound if it exceeds Of.Limit
 	Gone    bool          // a part of the surplus is no longer in pg_wal
+	Damaged bool          // the surplus cannot be read up to the server's last checkpoint
 }
 
 // keeps returns the value of cluster.Local.Keeps.
@@ -35,6 +36,8 @@ func (e Examined) keeps() string {
 	switch {
 	case e.Gone:
 		return fmt.Sprintf("may have commits that the cluster lacks, and has removed the WAL after %v that would show them", e.Of.From)
+	case e.Damaged:
+		return fmt.Sprintf("may have commits that the cluster lacks, and the WAL after %v that would show them is damaged", e.Of.From)
 	case e.Commits && e.Of.Limit == 0:
 		return fmt.Sprintf("has commits that the cluster lacks, on a timeline %d whose number another promotion has used", e.Of.Timeline)
 	case e.Span > e.Of.Limit:

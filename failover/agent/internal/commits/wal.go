@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 
@@ -18,8 +19,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwal"
 )
 
-// ErrGone means that pg_wal no longer has a part of the WAL.
-var ErrGone = errors.New("the WAL has been removed")
+var (
+	// ErrGone means that pg_wal no longer has a part of the WAL.
+	ErrGone = errors.New("the WAL has been removed")
+	// ErrDamaged means that a part of the WAL cannot be read, although the server has flushed it.
+	ErrDamaged = errors.New("the WAL is damaged")
+
+	// errNoRecord means that pg_waldump has found no further valid record. Damage and the end of the WAL look the same.
+	errNoRecord = errors.New("no valid record follows")
+)
 
 // WAL describes the files in a server's pg_wal.
 type WAL struct {
@@ -30,36 +38,63 @@ type WAL struct {
 	Timeline uint32
 	History  []cluster.Fork // of Timeline
 	End      cluster.LSN    // the WAL does not extend beyond this position
+	// Flushed is a position that valid records must reach, or 0. After it, an invalid record counts as the end of the
+	// WAL, as it does in crash recovery.
+	Flushed cluster.LSN
 }
 
 // Span reports whether applications have committed after the position from, and the time from their first commit to
 // their last. It stops reading as soon as that exceeds limit. Only then, or with a limit of 0, is it sure to have left
-// autovacuum out. The times are those of the server's clock, without its steps back.
+// autovacuum out, provided that the WAL before from is intact. The times are those of the server's clock, without its
+// steps back.
 func (w WAL) Span(ctx context.Context, from cluster.LSN, limit time.Duration) (found bool, span time.Duration, err error) {
 	// Most rewinds discard little. Only a longer span is worth reading the earlier WAL that identifies autovacuum.
-	for _, start := range []cluster.LSN{from, w.leadIn(from)} {
-		var latest time.Time
-		var timeErr error
-		found, span = false, 0
-		_, err = w.read(ctx, start, from, func(r record) bool {
-			var at time.Time
-			if at, timeErr = r.committedAt(); timeErr != nil {
-				return false
-			}
-			switch passed := at.Sub(latest); {
-			case !found || passed < -time.Second: // Concurrent commits are only slightly out of order.
-				latest = at
-			case passed > 0:
-				latest, span = at, span+passed
-			}
-			found = true
-			return span <= limit
-		})
-		if err = cmp.Or(err, timeErr); err != nil || !found || span <= limit && limit > 0 {
-			break
-		}
+	rough, err := w.measure(ctx, from, from, limit)
+	if err != nil || !rough.found || rough.span <= limit && limit > 0 {
+		return rough.found, rough.span, err
 	}
-	return found, span, err
+	exact, err := w.measure(ctx, w.leadIn(from), from, limit)
+	if leadInDamaged := exact.end < rough.end && (err == nil || errors.Is(err, ErrDamaged)); leadInDamaged {
+		return rough.found, rough.span, nil
+	}
+	return exact.found, exact.span, err
+}
+
+// measurement is the result of one reading for Span.
+type measurement struct {
+	found bool
+	span  time.Duration
+	end   cluster.LSN // end of the last record that was read
+}
+
+// measure reads the records from start on, until the commits after from span more than limit.
+func (w WAL) measure(ctx context.Context, start, from cluster.LSN, limit time.Duration) (m measurement, err error) {
+	var latest time.Time
+	var timeErr error
+	m.end, err = w.read(ctx, start, from, func(r record) bool {
+		var at time.Time
+		if at, timeErr = r.committedAt(); timeErr != nil {
+			return false
+		}
+		switch passed := at.Sub(latest); {
+		case !m.found || passed < -time.Second: // Concurrent commits are only slightly out of order.
+			latest = at
+		case passed > 0:
+			latest, m.span = at, m.span+passed
+		}
+		m.found = true
+		return m.span <= limit
+	})
+	return m, cmp.Or(err, timeErr)
+}
+
+// Verify returns an error unless the records after from can be read up to Flushed.
+func (w WAL) Verify(ctx context.Context, from cluster.LSN) error {
+	if from >= w.Flushed {
+		return nil
+	}
+	_, err := w.read(ctx, from, from, func(r record) bool { return r.start < w.Flushed })
+	return err
 }
 
 // QuietUntil returns the position of the first commit of an application after from. If there is none, found is false,
@@ -93,9 +128,9 @@ func (w WAL) has(at cluster.LSN) bool {
 }
 
 // read reads the records from start on, and calls commit for each commit of an application at or after from, until
-// that returns false. It returns the end of the last record that it has read.
+// that returns false. It returns the end of the last record that it has read, also with ErrDamaged.
 func (w WAL) read(ctx context.Context, start, from cluster.LSN, commit func(record) bool) (end cluster.LSN, err error) {
-	if from >= w.End {
+	if from >= max(w.End, w.Flushed) {
 		return from, nil
 	}
 	size := cluster.LSN(w.Segment)
@@ -106,6 +141,7 @@ func (w WAL) read(ctx context.Context, start, from cluster.LSN, commit func(reco
 	}
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
+	end = from
 	var open transactions
 	visit := func(line string) {
 		r, ok := parseRecord(line)
@@ -120,17 +156,26 @@ func (w WAL) read(ctx context.Context, start, from cluster.LSN, commit func(reco
 		}
 	}
 	// pg_waldump reads the files of only one timeline.
-	for start < w.End && reading.Err() == nil {
+	for start < w.End {
 		timeline, next := w.fileTimeline(start), start-start%size+size
 		for next < w.End && w.fileTimeline(next) == timeline {
 			next += size
 		}
-		if err := w.dump(reading, timeline, start, min(next, w.End), visit); err != nil && reading.Err() == nil {
-			return 0, err
+		err := w.dump(reading, timeline, start, min(next, w.End), visit)
+		switch end = max(end, from); {
+		case reading.Err() != nil:
+			return end, ctx.Err()
+		case errors.Is(err, errNoRecord) && next < w.End: // The next timeline proves that the WAL continues.
+			return end, fmt.Errorf("read the WAL at %v: %w", end, ErrDamaged)
+		case err != nil && !errors.Is(err, errNoRecord):
+			return end, err
 		}
 		start = next
 	}
-	return max(end, from), ctx.Err()
+	if end < w.Flushed {
+		return end, fmt.Errorf("read the WAL at %v: %w", end, ErrDamaged)
+	}
+	return end, nil
 }
 
 // Dump returns the command with which pg_waldump reads the files of one timeline from start to end. It names the first
@@ -141,6 +186,12 @@ func (w WAL) Dump(ctx context.Context, timeline uint32, start, end cluster.LSN, 
 		"--start="+start.String(), "--end="+end.String(), file(start), file(end-1))...)
 }
 
+// These match the messages with which pg_waldump fails at an invalid record, and at a file that is no valid segment.
+var (
+	invalidRecord  = regexp.MustCompile(`error in WAL record at|could not find a valid record after`)
+	invalidSegment = regexp.MustCompile(`WAL segment size|could not read (from )?file`)
+)
+
 // dump runs pg_waldump, and calls line for each line of its output.
 func (w WAL) dump(ctx context.Context, timeline uint32, start, end cluster.LSN, line func(string)) error {
 	cmd := w.Dump(ctx, timeline, start, end)
@@ -148,12 +199,16 @@ func (w WAL) dump(ctx context.Context, timeline uint32, start, end cluster.LSN, 
 	var stderr strings.Builder
 	cmd.Stdout, cmd.Stderr = &lineStarts{line: line}, &stderr
 	err := run.With(run.NoPrivileges, cmd.Run)
-	// pg_waldump fails at the end of the WAL, with one of these messages.
-	reachedEnd := strings.Contains(stderr.String(), "error in WAL record at") || strings.Contains(stderr.String(), "could not find a valid record after")
-	if err != nil && !reachedEnd {
-		return fmt.Errorf("run pg_waldump: %w: %s", err, strings.TrimSpace(stderr.String()))
+	switch message := strings.TrimSpace(stderr.String()); {
+	case err == nil:
+		return nil
+	case invalidRecord.MatchString(message):
+		return errNoRecord
+	case invalidSegment.MatchString(message):
+		return fmt.Errorf("%w: %s", ErrDamaged, message)
+	default:
+		return fmt.Errorf("run pg_waldump: %w: %s", err, message)
 	}
-	return nil
 }
 
 // lineStarts is an io.Writer that calls line with the first maxLine bytes of each line.

@@ -149,3 +149,40 @@ func TestSpan(t *testing.T) {
 		t.Errorf("Span without its first segment: %v, want %v", err, ErrGone)
 	}
 }
+
+// TestDamageInEarlierTimeline checks that a reading does not skip from a damaged record to the files of the next timeline.
+func TestDamageInEarlierTimeline(t *testing.T) {
+	s := startServer(t)
+	from := s.position()
+	s.exec("INSERT INTO t VALUES (1)", "SELECT pg_switch_wal()")
+	wal := s.wal()
+	if err := s.Kill(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	file := func(timeline uint32, at cluster.LSN) string {
+		return filepath.Join(s.DataDir, "pg_wal", pgwal.FileName(timeline, uint64(at)/wal.Segment, wal.Segment))
+	}
+	// A promotion copies the last segment to the new timeline.
+	wal.Timeline, wal.History = 2, []cluster.Fork{{Timeline: 1, End: wal.End}}
+	if err := os.Rename(file(1, wal.End), file(2, wal.End)); err != nil {
+		t.Fatal(err)
+	}
+	wal.Flushed = wal.End
+	if err := wal.Verify(t.Context(), from); err != nil {
+		t.Errorf("Verify of intact WAL = %v, want nil", err)
+	}
+	content, err := os.ReadFile(file(1, from))
+	if err != nil {
+		t.Fatal(err)
+	}
+	content[uint64(from)%wal.Segment+pgwal.PageHeader+4] ^= 1
+	if err := os.WriteFile(file(1, from), content, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := wal.Span(t.Context(), from, time.Hour); !errors.Is(err, ErrDamaged) {
+		t.Errorf("Span: %v, want %v", err, ErrDamaged)
+	}
+	if until, _, _ := wal.QuietUntil(t.Context(), from); until != from {
+		t.Errorf("QuietUntil = %v, want %v", until, from)
+	}
+}

@@ -103,6 +103,10 @@ func (c Control) End(dataDir string) (cluster.LSN, uint32, error) {
 	return c.Checkpoint, c.Timeline, nil
 }
 
+// Flushed returns a position that the server's valid WAL reaches even after a crash. It lies after the start of the latest
+// checkpoint record, because PostgreSQL flushes the WAL before it updates the control file.
+func (c Control) Flushed() cluster.LSN { return max(c.Checkpoint+1, c.minRecovery) }
+
 // recordLength reads the length of the latest checkpoint record from the WAL. The length is the first field
 // of the record header and never spans two pages (XLogRecord in access/xlogrecord.h).
 func recordLength(dataDir string, c Control) (uint32, error) {
