@@ -54,6 +54,8 @@ func TestTrialStart(t *testing.T) {
 	before := state()
 	const renew = "openssl req -x509 -subj /CN=db -newkey rsa:2048 -out server.crt "
 	shell("cp postgresql.auto.conf original; " + renew + "-nodes -keyout server.key; cp server.key good.key; cp server.crt good.crt; echo secret >phrase")
+	shell(`printf '#!/bin/sh\ncat phrase\n' >plain.sh; install -m 700 plain.sh phrase.sh; cp -p phrase.sh ../outside.sh`)
+	const encrypt = renew + "-passout pass:secret -keyout server.key"
 	for _, c := range []struct{ settings, command, want string }{
 		{"", "", ""},
 		{`shared_preload_libraries = '"pg_stat_statements,auto_explain"'`, "", `"pg_stat_statements,auto_explain"`},
@@ -64,9 +66,14 @@ func TestTrialStart(t *testing.T) {
 		{"ssl_ca_file = 'absent.crt'", "", filepath.Join(h1.agent.server.DataDir(), "absent.crt")},
 		{"", "chmod 640 server.key", "has group or world access"},
 		{"", renew + "-nodes -keyout other.key", "private key"},
-		{"", renew + "-passout pass:secret -keyout server.key", "server.key"},
-		{"ssl_passphrase_command = 'cat phrase'", renew + "-passout pass:secret -keyout server.key", ""},
-		{"ssl_passphrase_command = 'sleep 600'", renew + "-passout pass:secret -keyout server.key", "has not ended within"},
+		{"", encrypt, "server.key"},
+		{"ssl_passphrase_command = 'cat phrase'", encrypt, ""},
+		{`ssl_passphrase_command = './phrase.sh "%p"'`, encrypt, ""},
+		{"ssl_passphrase_command = 'true | ./phrase.sh'", encrypt, ""},
+		{`ssl_passphrase_command = '"../outside.sh"'`, encrypt, ""},
+		{"ssl_passphrase_command = './plain.sh'", encrypt, "Permission denied"},
+		{"ssl_passphrase_command = 'true | ./plain.sh'", encrypt, "Permission denied"},
+		{"ssl_passphrase_command = 'sleep 600'", encrypt, "has not ended within"},
 	} {
 		shell("rm server.key; cp good.key server.key; cp good.crt server.crt; { cat original; echo ssl = on; echo " + shellquote.Word(c.settings) +
 			"; } >postgresql.auto.conf; " + c.command)

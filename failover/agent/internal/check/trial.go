@@ -23,6 +23,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/host/osuser"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/text/shellquote"
 )
 
 // This file has the trial start: the real postmaster starts with the real configuration on a scratch directory. It
@@ -62,6 +63,8 @@ var (
 	trialNoise = regexp.MustCompile(`^LOG: +(starting PostgreSQL|listening on|skipping missing|database system is shut down)`)
 	// absolutePath matches a path in the value of a setting.
 	absolutePath = regexp.MustCompile(`/[^\s,'"]+`)
+	// relativeProgram matches a shell command that begins with the relative path of a program, which may be quoted.
+	relativeProgram = regexp.MustCompile(`^['"]?[\w.-]+/`)
 )
 
 // trials remembers the last trial start that has succeeded. A failed one is repeated in each check.
@@ -173,6 +176,10 @@ func (c *pass) trialStart(ctx context.Context, host local.Startup, settings map[
 			args = append(args, "-c", name+"="+path)
 		}
 	}
+	// The program may lie outside the data directory, or the scratch directory on a file system with noexec.
+	if command := strings.TrimSpace(settings["ssl_passphrase_command"]); relativeProgram.MatchString(command) {
+		args = append(args, "-c", "ssl_passphrase_command="+strings.ReplaceAll(shellquote.Word(data), "%", "%%")+"/"+command)
+	}
 	args = append(append(args, host.Options...), "-c", "data_directory="+scratch)
 	for _, o := range trialOverrides {
 		args = append(args, "-c", o)
@@ -224,7 +231,11 @@ func (c *pass) createScratch() (scratch string, err error) {
 		if err != nil {
 			return err
 		}
-		return os.WriteFile(filepath.Join(scratch, rel), content, 0o600)
+		mode := fs.FileMode(0o600)
+		if unix.Access(filepath.Join(data, rel), unix.X_OK) == nil { // ssl_passphrase_command may run the file.
+			mode = 0o700
+		}
+		return os.WriteFile(filepath.Join(scratch, rel), content, mode)
 	}
 	if err != nil {
 		return scratch, err
