@@ -379,8 +379,8 @@ suites:
       - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-14/bin}
       - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-16/bin}
       - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-17/bin}
-      - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin}
-      - {test: failover/agent, run: ^TestTrialStart$, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-19/bin}
+      - {test: failover/agent, run: ^TestTrialStart, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-18/bin}
+      - {test: failover/agent, run: ^TestTrialStart, env: PGPROXY_POSTGRES=$PWD/bin/postgresql-19/bin}
 
   - name: short-setups
     about: short runs of clients, of two clusters, of epoll and of real DRBD
@@ -510,7 +510,7 @@ suites:
       - {test: test/packages, run: ^TestMajorNewest}
       # These tests need a new version.
       - test: failover/agent test/routing
-        run: ^Test(ConflictSlot|RepackSlot|FailoverSlots|TransactionTimeout|Postgres19)
+        run: ^Test(ConflictSlot|RepackSlot|FailoverSlots|TransactionTimeout|Postgres19|TrialStartWithIOUring)
         env: PGPROXY_POSTGRES=$PWD/bin/postgresql-19/bin
         flags: -p 1
 

@@ -139,6 +139,28 @@ func TestTrialWithStartCommand(t *testing.T) {
 	}
 }
 
+// TestTrialStartWithIOUring gives the trial too few descriptors for io_uring. That is a defect only if the server would
+// inherit the limit, and it must not hide another defect.
+func TestTrialStartWithIOUring(t *testing.T) {
+	pgtest.Since(t, 18)
+	w := newWorld(t, pgtest.Options{Settings: map[string]string{"max_connections": "200", "io_method": "io_uring"}}, "none")
+	h1 := w.hosts["h1"]
+	h1.replaceProgram(t, "postgres", "ulimit -n 128; exec "+filepath.Join(h1.cfg.BinDirectory, "postgres")+` "$@"`+"\n")
+	h1.run()
+	h1.waitLayoutSaved()
+	if _, err := h1.agent.CheckRestart(t.Context()); err == nil || !strings.Contains(err.Error(), "Too many open files") {
+		t.Errorf("in a member with the low limit, CheckRestart = %v, want too many open files", err)
+	}
+	for _, step := range []struct{ group, want string }{{"", ""}, {"root", "could not set group"}} {
+		w.exec("h1", "ALTER SYSTEM SET unix_socket_group = '"+step.group+"'")
+		texts, err := Missing(t.Context(), h1.cfg, "h1", h1.agent.deps.Password, Servers{}, Bounds{})
+		got := strings.Join(slices.DeleteFunc(texts, func(text string) bool { return !strings.Contains(text, "trial start") }), "; ")
+		if err != nil || (got == "") != (step.want == "") || !strings.Contains(got, step.want) {
+			t.Errorf("in a shell with the low limit, the trial reports %q (%v), want %q", got, err, step.want)
+		}
+	}
+}
+
 // TestLoginWithLibpq gives libpq an option that pgproxy's driver ignores.
 func TestLoginWithLibpq(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "none")

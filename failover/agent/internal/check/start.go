@@ -92,7 +92,7 @@ func (c *pass) checkStart(ctx context.Context, conn query.Conn) error {
 	c.checkLibraries(libraries)
 	c.checkMovedFiles()
 	c.checkOutsideFiles(logFile)
-	return errors.Join(r.Err, c.checkRules(ctx, conn), c.checkTrial(ctx, libraries))
+	return errors.Join(r.Err, c.checkRules(ctx, conn), c.checkTrial(ctx, libraries, version))
 }
 
 // fileSettings lists the settings that name the files of a start, or decide whether it needs them.

@@ -42,6 +42,8 @@ const (
 	maxCopiedEntries = 100
 	// trialKey is the advice for a host on which the trial cannot work.
 	trialKey = "set agent.trial_start to false"
+	// ioMethodSince is the first server_version_num with the setting io_method.
+	ioMethodSince = 180000
 )
 
 // trialOverrides keeps a trial away from the real server's ports, sockets, log and memory. The postmaster still parses
@@ -61,6 +63,8 @@ var systemInputs = []string{"/etc/ld.so.cache", "/etc/ssl/openssl.cnf", "/etc/pk
 var (
 	// trialNoise matches the lines of a trial that say nothing about its failure.
 	trialNoise = regexp.MustCompile(`^LOG: +(starting PostgreSQL|listening on|skipping missing|database system is shut down)`)
+	// limitReached matches the messages of a trial whose io_uring queues have exceeded a limit on open files or locked memory.
+	limitReached = regexp.MustCompile(`Too many open files|insufficient file descriptors|io_uring queue: Cannot allocate memory`)
 	// absolutePath matches a path in the value of a setting.
 	absolutePath = regexp.MustCompile(`/[^\s,'"]+`)
 	// relativeProgram matches a shell command that begins with the relative path of a program, which may be quoted.
@@ -80,7 +84,7 @@ type refusedError struct{ messages string }
 func (e *refusedError) Error() string { return "a trial start fails: " + e.messages }
 
 // checkTrial runs a trial start if one is due. libraries is local.LibraryDirectory.
-func (c *pass) checkTrial(ctx context.Context, libraries string) error {
+func (c *pass) checkTrial(ctx context.Context, libraries string, version uint64) error {
 	if !c.deps.TrialStart {
 		return nil
 	}
@@ -103,6 +107,11 @@ func (c *pass) checkTrial(ctx context.Context, libraries string) error {
 	t.inputs = ""
 	if err = c.trialStart(ctx, host, settings); err != nil && strings.Contains(err.Error(), "checksum in control file") {
 		err = c.trialStart(ctx, host, settings) // The server was writing pg_control during the copy.
+	}
+	if err != nil && version >= ioMethodSince && !c.deps.Server.InheritsLimits() && limitReached.MatchString(err.Error()) {
+		// io_uring needs a queue for each possible process, and the limits of this process say nothing about the server's.
+		host.Options = slices.Concat(host.Options, []string{"-c", "io_method=sync"})
+		err = c.trialStart(ctx, host, settings)
 	}
 	switch _, refused := errors.AsType[*refusedError](err); {
 	case ctx.Err() != nil:

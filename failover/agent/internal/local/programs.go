@@ -47,11 +47,15 @@ func (s *Server) Command(ctx context.Context, program string, args ...string) *e
 	return cmd
 }
 
+// InheritsLimits reports whether the server gets the resource limits of this process at its next start. It does not with
+// agent.start_command, or if this process is a command such as pgproxy check, which has the limits of a shell.
+func (s *Server) InheritsLimits() bool { return s.cfg.StartCommand == "" && s.cfg.StateDir != "" }
+
 // PostgresCommand returns a Cmd that lets the server's program judge the configuration. The OOM killer prefers that
-// process to the server. With agent.start_command, it gets the server's stack limit, which bounds max_stack_depth.
+// process to the server. Unless InheritsLimits, it gets the server's stack limit, which bounds max_stack_depth.
 func (s *Server) PostgresCommand(ctx context.Context, args ...string) *exec.Cmd {
 	script := `{ echo 1000 >/proc/self/oom_score_adj; `
-	if s.cfg.StartCommand != "" {
+	if !s.InheritsLimits() {
 		size, limit := "unlimited", new(unix.Rlimit)
 		if pid, _ := datadir.Postmaster(s.DataDir()); pid != 0 && unix.Prlimit(pid, unix.RLIMIT_STACK, nil, limit) == nil && limit.Cur != unix.RLIM_INFINITY {
 			size = fmt.Sprint(limit.Cur >> 10)

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"syscall"
@@ -74,6 +75,27 @@ func TestSilentServer(t *testing.T) {
 	}
 	if err := s.checkNoListener(t.Context()); err != nil {
 		t.Errorf("nobody listens any more: %v", err)
+	}
+}
+
+// TestStackLimit checks that the server's program keeps a low stack limit of this process only if the server would too.
+func TestStackLimit(t *testing.T) {
+	paths := pgupgrade.Paths{Data: t.TempDir(), Bin: t.TempDir()}
+	for name, c := range map[string]struct {
+		cfg  Config
+		kept bool
+	}{
+		"member":              {Config{Paths: paths, StateDir: paths.Data}, true},
+		"agent.start_command": {Config{Paths: paths, StateDir: paths.Data, StartCommand: "true"}, false},
+		"pgproxy check":       {Config{Paths: paths}, false},
+	} {
+		// A shell takes the place of the server's program, and prints its limit.
+		args := idleServer(c.cfg).PostgresCommand(t.Context(), "-c", "ulimit -S -s").Args
+		args[slices.Index(args, filepath.Join(paths.Bin, "postgres"))] = "sh"
+		out, err := exec.CommandContext(t.Context(), "sh", append([]string{"-c", `ulimit -S -s 1024; exec "$0" "$@"`}, args...)...).Output()
+		if err != nil || (string(out) == "1024\n") != c.kept {
+			t.Errorf("%s: the limit is %q (%v), want 1024 = %t", name, out, err, c.kept)
+		}
 	}
 }
 
