@@ -132,7 +132,7 @@ func requiredValue(name, value string) string {
 		return unless(!strings.EqualFold(value, "minimal"), "replica or logical")
 	case "password_encryption":
 		return unless(strings.EqualFold(value, "scram-sha-256"), "scram-sha-256")
-	case "recovery_end_command": // With 1.4.0, a command that is not found makes each promotion fail.
+	case "recovery_end_command":
 		return unless(value == "", "it empty, because only a failover would reveal an error in it; use on_event")
 	case "max_wal_senders", "max_replication_slots":
 		return unless(n >= 10, "at least 10")

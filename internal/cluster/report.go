@@ -402,7 +402,7 @@ type Local struct {
 	// Unmet lists the first of the collations and files that the databases need and the host does not provide.
 	Unmet []HostNeed `json:"unmet,omitempty"`
 	// HostChecked is true if the agent has tried to check every database, so that Unmet can be compared with that of
-	// another host. Release 1.1.0 never sets it.
+	// another host.
 	HostChecked bool `json:"host_checked,omitempty"`
 	// NewLogin is the SQLSTATE of the agent's last test login, which is 00000 for a success. The agent tests a login
 	// only while writes fail or the primary refuses the monitor role. Otherwise NewLogin is "".

@@ -215,7 +215,7 @@ type Sync struct {
 	// Standbys are backend names. The list is empty if no standby is known to have the commits, because the
 	// primary is new or has no standby.
 	Standbys []string `json:"standbys,omitempty"`
-	// Listed is the length of Standbys. It is stored separately because members of the first release read it.
+	// Listed is the length of Standbys. It stays because every released format level stores it.
 	Listed int `json:"listed,omitempty"`
 }
 

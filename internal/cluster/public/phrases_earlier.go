@@ -3,8 +3,7 @@ package public
 // earlierDiffersByFault is the value that cluster.DiffersByFault has in earlier releases.
 const earlierDiffersByFault = "the file has a fault, the old configuration is in force: "
 
-// earlierPhrases are the phrases that only earlier releases compose. They occur in stored events, and in the commands and reports
-// of older members during an upgrade.
+// earlierPhrases are the phrases that only earlier releases compose. They occur in stored events.
 const earlierPhrases = `
 its postmaster only waits for the archive, or for somebody who receives its log
 its agent sees that it does not run

@@ -85,7 +85,6 @@ func (w *interfaceWatch) record(found []cluster.InterfaceFault, lacks func(name 
 		since[f] = began
 		f.For = now.Sub(began)
 		if lacks(f.Interface) {
-			// A member of release 1.4.0 does not know the kind, and shows only the detail.
 			missing = append(missing, cluster.AddressFault{Kind: diagnosis.NoInterface, Detail: "there is no interface " + f.Interface, For: f.For})
 		} else {
 			faults = append(faults, f)

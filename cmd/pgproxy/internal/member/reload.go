@@ -86,7 +86,7 @@ func (f *activeConfig) setBackends(backends []proxy.BackendConfig) {
 		})
 	}
 	// Omit Preference, Storage and OtherSite if they are unset, so that the fingerprint matches that of members of
-	// earlier releases, which do not have these fields.
+	// release 1.5.0.
 	text := strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), fmt.Sprintf(" Preference:%+v", cluster.Preference{}), "")
 	f.fingerprint = strings.ReplaceAll(text, " Storage:}", "}")
 	if rule := f.Failover.Rule(); rule != nil {

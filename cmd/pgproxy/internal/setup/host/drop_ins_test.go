@@ -20,7 +20,7 @@ func TestWritableDirectories(t *testing.T) {
 		{"/usr/local/pgsql99/data", "/etc/pgsql99/pg_hba.conf", "/usr/local/pgsql99 /etc/pgsql99"},
 	} {
 		if got := strings.Join(WritableDirectories(c.data, c.hba), " "); got != c.want {
-			t.Errorf("writableDirectories(%q, %q) = %q, want %q", c.data, c.hba, got, c.want)
+			t.Errorf("WritableDirectories(%q, %q) = %q, want %q", c.data, c.hba, got, c.want)
 		}
 	}
 }

@@ -35,6 +35,6 @@ func TestFailedStartInAnyLanguage(t *testing.T) {
 func TestServerErrors(t *testing.T) {
 	const log = "1 LOG:  starting\n2 FATAL:  the database system is starting up\n3 FATAL:  files are incompatible\n3 DETAIL:  Version 15.\n4 LOG:  shut down\n"
 	if got, want := ServerErrors(log), "\nFATAL:  files are incompatible\n3 DETAIL:  Version 15."; got != want {
-		t.Errorf("serverErrors() = %q, want %q", got, want)
+		t.Errorf("ServerErrors() = %q, want %q", got, want)
 	}
 }
