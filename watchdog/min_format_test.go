@@ -3,8 +3,10 @@ package watchdog
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -65,6 +67,36 @@ func TestLeaderRaisesTheLevelWithoutAnAbsentVoter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := groupOf140(t)
 		g.start("h1", "h2")
+		if got := g.leader().State().Format; got != cluster.MinFormat {
+			t.Errorf("the leader serves at level %d, want %d", got, cluster.MinFormat)
+		}
+	})
+}
+
+// TestLeaderKeepsTheLevelForSilentVoters has a leader whose voter takes part in Raft, but does not respond to calls.
+func TestLeaderKeepsTheLevelForSilentVoters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := groupOf140(t)
+		var silent atomic.Bool
+		silent.Store(true)
+		for _, m := range g.members {
+			m.before = func(w *Watchdog) {
+				w.caller.repeatable = newCallClient(func(ctx context.Context, member, hostport, protocol string) (net.Conn, error) {
+					if silent.Load() {
+						return nil, context.DeadlineExceeded
+					}
+					return w.dial(ctx, member, hostport, protocol)
+				})
+			}
+		}
+		g.start("h1", "h2")
+		time.Sleep(time.Minute)
+		for _, m := range g.running() {
+			if got := m.State().Format; got != cluster.Release140 {
+				t.Errorf("%s has applied level %d, want %d", m.name, got, cluster.Release140)
+			}
+		}
+		silent.Store(false)
 		if got := g.leader().State().Format; got != cluster.MinFormat {
 			t.Errorf("the leader serves at level %d, want %d", got, cluster.MinFormat)
 		}
@@ -138,7 +170,7 @@ func TestEarlierReleaseAppearsLater(t *testing.T) {
 		g := groupOf140(t)
 		g.network.cut("h1", "h2")
 		g.start("h1", "h2")
-		time.Sleep(2*(discoverTimeout+identityInterval) + discoverTimeout/2)
+		time.Sleep(2*(discoverTimeout+identityInterval) + discoverTimeout/2) // The periodic check has just found no h3.
 		g.startEarlier("1.4.0")
 		g.network.heal()
 		for _, m := range g.running() {

@@ -249,7 +249,11 @@ func (w *Watchdog) runRaft(ctx context.Context) (r *restart, err error) {
 	}
 	var parts sync.WaitGroup
 	// A request for a lease could regain a vote, so check the other members' releases first.
-	if w.mayRunNextToPeers(ctx) {
+	mayRun := !w.belowMinFormat()
+	if !mayRun {
+		_, mayRun = w.checkReleases(ctx)
+	}
+	if mayRun {
 		for _, part := range []func(context.Context){
 			w.followLeader, w.requestLeases, w.followHosts, w.watchMembers, w.seekLeader, w.checkLinks, w.watchIdentities, w.watchPartner, w.checkFenceDevice,
 			w.recordBoot, w.watchSurvivors, w.watchReleases,
