@@ -223,11 +223,8 @@ func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why *ca
 
 // lastClient returns the age of the last sign that new clients reach the member, or 0 if there is none.
 func (r Report) lastClient() time.Duration {
-	switch {
-	case r.Outcome == nil:
+	if r.Outcome == nil {
 		return 0
-	case r.Format < Release150:
-		return r.Outcome.Served
 	}
 	return r.Outcome.Arrived
 }

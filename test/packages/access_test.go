@@ -225,6 +225,7 @@ func TestUpdateAfterEarlierInit(t *testing.T) {
 	}
 	h1.run("pgproxy init --yes --vip 10.77.0.100/24")
 	c.hosts["h2"].run(h1.invitation())
+	before := h1.files("/etc/postgresql /etc/pgproxy")
 	upgrade := readProcedure(t, "old-releases.md", "Stop and start all members")
 	h2 := c.hosts["h2"]
 	h1.put(deb)
@@ -235,6 +236,9 @@ func TestUpdateAfterEarlierInit(t *testing.T) {
 	h1.run(upgrade.step(5))
 	h2.run(upgrade.step(5))
 	h1.awaitHealthy("h1")
+	if now := h1.files("/etc/postgresql /etc/pgproxy"); now != before {
+		t.Errorf("the upgrade has changed the files from\n%s\nto\n%s", before, now)
+	}
 	c.hosts["h3"].run(h1.invitation())
 	expect := func(open bool) {
 		t.Helper()
@@ -245,7 +249,7 @@ func TestUpdateAfterEarlierInit(t *testing.T) {
 			}
 		}
 	}
-	files := h1.files("/etc/postgresql /etc/pgproxy")
+	files := h1.files("/etc/postgresql /etc/pgproxy") // The join has added a member.
 	expect(true)
 	h1.awaitOutput("pgproxy status | grep -c 'init --update'", "^3$")
 	h1.awaitOutput("pgproxy check", "^note: .*10.77.0.0/24.*no TLS.*init --update")
@@ -253,7 +257,7 @@ func TestUpdateAfterEarlierInit(t *testing.T) {
 	p := readProcedure(t, "old-releases.md", "Clusters from an earlier init")
 	t.Log(h1.run(p.step(2)))
 	if now := h1.files("/etc/postgresql /etc/pgproxy"); now != files {
-		t.Errorf("the upgrade and the dry run have changed the files from\n%s\nto\n%s", files, now)
+		t.Errorf("the dry run has changed the files from\n%s\nto\n%s", files, now)
 	}
 	for _, name := range []string{"h1", "h2", "h3"} {
 		update := strings.TrimSpace(p.step(4)) + " --yes"

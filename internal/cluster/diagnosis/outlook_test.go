@@ -50,7 +50,6 @@ func TestFailoverOutlook(t *testing.T) {
 		text   string
 	}{
 		{three, func(*Snapshot) {}, AnswerYes, "go to h2, and could lose the last commits"},
-		{three, func(*Snapshot) {}, AnswerYes, "without a limit until all members run release 1.5.0"},
 		{three, func(s *Snapshot) { s.State.Format, s.State.MaxLoss = cluster.Format, time.Minute }, AnswerYes, "without a limit until the leader has recorded"},
 		{three, lackAnHour, AnswerNo, "than failover.max_loss allows"},
 		{three, func(s *Snapshot) { lackAnHour(s); s.Reports["h3"].Local.End = 200 }, AnswerYes, "could lose the last commits"},

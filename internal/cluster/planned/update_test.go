@@ -50,7 +50,6 @@ func TestPlanUpdate(t *testing.T) {
 		{"failed check", func(c C) { c.h1.Update = &cluster.Update{Fault: "broken"} }, "h1 would not start again"},
 		{"failover off", func(c C) { c.FailoverOff = true }, "failover is off"},
 		{"pause", func(c C) { c.Paused = &cluster.Pause{} }, "the primary is paused"},
-		{"old member", func(c C) { c.Format = cluster.Release120 }, "not all members run release 1.3.0"},
 		{"operation", func(c C) { c.Operation = &cluster.Operation{} }, ""},
 		{"rebuild", func(c C) { c.Backends[2].Recovery = &cluster.Recovery{} }, "h3 is being rebuilt"},
 		{"rewind", func(c C) { c.h3.Task = "rewind" }, "the agent of h3 is busy"},
