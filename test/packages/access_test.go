@@ -235,7 +235,7 @@ func TestUpdateAfterEarlierInit(t *testing.T) {
 	h1.run(upgrade.step(2) + upgrade.step(4))
 	h1.run(upgrade.step(5))
 	h2.run(upgrade.step(5))
-	h1.awaitHealthy("h1")
+	h1.awaitHealthyOf(2)
 	if now := h1.files("/etc/postgresql /etc/pgproxy"); now != before {
 		t.Errorf("the upgrade has changed the files from\n%s\nto\n%s", before, now)
 	}
