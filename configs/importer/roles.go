@@ -1,11 +1,6 @@
 package importer
 
 import (
-	"crypto/hmac"
-	"crypto/pbkdf2"
-	"crypto/rand"
-	"crypto/sha256"
-	"encoding/base64"
 	"fmt"
 	"strings"
 
@@ -65,29 +60,7 @@ func rolesSQL(own *logins) string {
 	var b strings.Builder
 	b.WriteString("-- This script sets the passwords of pgproxy's own roles. Run it on the primary as a superuser, after the SQL from pgproxy setup-sql.\n")
 	for _, role := range own.users {
-		fmt.Fprintf(&b, "ALTER ROLE %s PASSWORD %s;\n", doubleQuote(role), sqlquote.Literal(scramVerifier(own.passwords[role])))
+		fmt.Fprintf(&b, "ALTER ROLE %s PASSWORD %s;\n", doubleQuote(role), sqlquote.Literal(auth.HashPassword(own.passwords[role])))
 	}
 	return b.String()
-}
-
-// iterations is the SCRAM iteration count that PostgreSQL uses by default (scram_iterations).
-const iterations = 4096
-
-// scramVerifier returns a SCRAM verifier (RFC 5803) for password. As with psql's \password, sending the
-// verifier keeps the plain-text password out of the server log.
-func scramVerifier(password string) string {
-	salt := make([]byte, 16)
-	rand.Read(salt) // crypto/rand never returns an error
-	key, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
-	if err != nil {
-		panic("BUG: PBKDF2 rejected the SCRAM parameters: " + err.Error())
-	}
-	keyed := func(text string) []byte {
-		mac := hmac.New(sha256.New, key)
-		mac.Write([]byte(text))
-		return mac.Sum(nil)
-	}
-	stored := sha256.Sum256(keyed("Client Key"))
-	text := base64.StdEncoding.EncodeToString
-	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, text(salt), text(stored[:]), text(keyed("Server Key")))
 }

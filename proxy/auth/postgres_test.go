@@ -552,6 +552,9 @@ func TestPasswordsArePreparedAsPostgreSQLDoes(t *testing.T) {
 	for i, password := range []string{
 		"secret", "pa\u00adss\u00e9", "a\u00a0b\u2003c\u200bd", "\ufb01\u2168e\u0301", "\u00ad", "\u00ad\u0001x", "\u00ad\U0001f600",
 		"\u00ad\ue000", "\u0627\u0661\u0628", "\u00ad\u0627a\u0628", "\u00ad\u06271", "\u00aa\u00df\u0130", "\u1e9b\u0323", "\ufdfa", "\u200c\u2060x",
+		// The normalization would change whether these are prohibited.
+		"pass\u32ff", "\u00aa\u0340", "\u0627\u2100\u0628", "\u2135a", "\ufe70\ufe70",
+		"a\u1806b", "\u1100\u1161\u11a8\u0b47\u0b3e", "\u0301\u0323a\u0305\u0301", "a" + strings.Repeat("\u0301", 40) + "\u0323",
 	} {
 		name := fmt.Sprintf("prep%d", i)
 		if err := s.Exec(t.Context(), "postgres", fmt.Sprintf("CREATE ROLE %s LOGIN PASSWORD '%s'", name, password)); err != nil {

@@ -22,9 +22,9 @@ const (
 const (
 	// rawNonceLen is the number of random bytes in a nonce, as in PostgreSQL.
 	rawNonceLen = 18
-	// mockSaltLen and mockIterations are PostgreSQL's defaults for new passwords.
-	mockSaltLen    = 16
-	mockIterations = 4096
+	// defaultSaltLen and defaultIterations are PostgreSQL's defaults for new passwords.
+	defaultSaltLen    = 16
+	defaultIterations = 4096
 )
 
 // SCRAMKeys are the keys that allow logging in as a user without the password (RFC 5802, section 3).
@@ -111,7 +111,7 @@ func MockSecret(clusterSecret []byte) []byte {
 // salt, and no proof matches the verifier.
 func mockVerifier(secret []byte, user string) SCRAMVerifier {
 	salt := hmacSHA256(secret, user)
-	return SCRAMVerifier{Iterations: mockIterations, Salt: salt[:mockSaltLen]}
+	return SCRAMVerifier{Iterations: defaultIterations, Salt: salt[:defaultSaltLen]}
 }
 
 // malformed returns the error that the given PostgreSQL routine raises for a syntactically invalid SCRAM

@@ -1,10 +1,12 @@
 package auth
 
 import (
+	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/base64"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"strconv"
@@ -75,6 +77,19 @@ func (v SCRAMVerifier) equal(o SCRAMVerifier) bool {
 func (v Verifier) equal(o Verifier) bool {
 	return v.Kind == o.Kind && v.SCRAM.equal(o.SCRAM) &&
 		subtle.ConstantTimeCompare([]byte(v.MD5), []byte(o.MD5)) == 1
+}
+
+// HashPassword returns a SCRAM verifier for password, in the form of pg_authid.rolpassword. As with psql's \password,
+// sending the verifier keeps the password out of the server log.
+func HashPassword(password string) string {
+	salt := make([]byte, defaultSaltLen)
+	rand.Read(salt) // crypto/rand never returns an error
+	keys, err := deriveKeys(password, salt, defaultIterations)
+	if err != nil {
+		panic("BUG: PBKDF2 rejected PostgreSQL's parameters: " + err.Error())
+	}
+	stored, encode := sha256.Sum256(keys.ClientKey[:]), base64.StdEncoding.EncodeToString
+	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", defaultIterations, encode(salt), encode(stored[:]), encode(keys.ServerKey[:]))
 }
 
 // ParseVerifier parses pg_authid.rolpassword. An empty string, which also stands for NULL, yields

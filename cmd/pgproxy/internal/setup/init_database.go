@@ -2,11 +2,7 @@ package setup
 
 import (
 	"context"
-	"crypto/hmac"
-	"crypto/pbkdf2"
 	"crypto/rand"
-	"crypto/sha256"
-	"encoding/base64"
 	"fmt"
 	"os"
 
@@ -17,6 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/hostfs"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
 // roleComment marks the roles that init has created, and whose passwords it may therefore replace.
@@ -95,41 +92,18 @@ func (c *Init) roleStep(s *host.Server, found serverState) (dialog.Step, error) 
 		script := "BEGIN;\n"
 		for _, r := range roles {
 			password, name := rand.Text(), pgx.Identifier{r.name}.Sanitize()
-			verifier, err := scramVerifier(password)
-			if err != nil {
-				return err
-			}
 			if err := hostfs.WriteFile(r.file, []byte(password+"\n"), s.Owner, 0o600); err != nil {
 				return err
 			}
 			if _, ok := found.Roles[r.name]; !ok {
 				script += fmt.Sprintf("CREATE ROLE %s; COMMENT ON ROLE %[1]s IS %s;\n", name, sqlquote.Literal(roleComment))
 			}
-			script += fmt.Sprintf("ALTER ROLE %s %s PASSWORD %s;\n", name, r.options, sqlquote.Literal(verifier))
+			script += fmt.Sprintf("ALTER ROLE %s %s PASSWORD %s;\n", name, r.options, sqlquote.Literal(auth.HashPassword(password)))
 		}
 		_, err := s.SQL(ctx, "postgres", script+"COMMIT;\n"+c.RolesSQL)
 		return err
 	}
 	return step, nil
-}
-
-// scramVerifier returns the form in which PostgreSQL stores a password (RFC 5803), so that the server never sees
-// the password itself. The password must be ASCII.
-func scramVerifier(password string) (string, error) {
-	const iterations = 4096
-	salt := make([]byte, 16)
-	rand.Read(salt)
-	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
-	if err != nil {
-		return "", fmt.Errorf("hash a password: %w", err)
-	}
-	key := func(name string) []byte {
-		mac := hmac.New(sha256.New, salted)
-		mac.Write([]byte(name))
-		return mac.Sum(nil)
-	}
-	stored, encode := sha256.Sum256(key("Client Key")), base64.StdEncoding.EncodeToString
-	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, encode(salt), encode(stored[:]), encode(key("Server Key"))), nil
 }
 
 // triggerStep returns the step that installs the event triggers. It leaves out the templates, because a dump with
