@@ -55,7 +55,7 @@ func (f *Fence) run(ctx context.Context, member, action string) error {
 		return fmt.Errorf("%s has no fence device", member)
 	}
 	input := strings.Join(append(slices.Clip(d.Options), "action="+action), "\n") + "\n"
-	agent := run.Command{Args: []string{d.Agent}, Input: []byte(input), Timeout: f.Timeout, Keep: run.Capabilities | run.Priority}
+	agent := run.Command{Args: []string{d.Agent}, Input: []byte(input), Secrets: d.Options, Timeout: f.Timeout, Keep: run.Capabilities | run.Priority}
 	if err := agent.Run(ctx); err != nil {
 		return fmt.Errorf("%s for %s: %w", d.Agent, member, err)
 	}

@@ -220,9 +220,10 @@ func TestFenceCheck(t *testing.T) {
 	for script, want := range map[string]string{
 		"exit 0": "",
 		"exit 2": "",
-		"echo no plug; echo; echo use -h; exit 1": "exit status 1: no plug; use -h",
-		"power_timeout=50":                        "may need 50s: raise watchdog.fence.delay (30s)",
-		"power_timeout=150":                       "raise watchdog.fence.timeout (1m0s)",
+		"password=Tr0ub4dor; echo $password; exit 1": "exit status 1: (hidden)",
+		"echo no plug; echo; echo use -h; exit 1":    "exit status 1: no plug; use -h",
+		"power_timeout=50":                           "may need 50s: raise watchdog.fence.delay (30s)",
+		"power_timeout=150":                          "raise watchdog.fence.timeout (1m0s)",
 	} {
 		f := Fence{Devices: []FenceDevice{{Member: "h2", Agent: "/bin/sh", Options: []string{script}}}, Delay: 30 * time.Second, Timeout: time.Minute}
 		if got := f.Check(t.Context(), "h2", time.Minute); !strings.Contains(got, want) || want == "" && got != "" {

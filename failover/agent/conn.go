@@ -72,7 +72,7 @@ func (a *Agent) logInWithLibpq(ctx context.Context, b *cluster.Backend) error {
 	if a.files.dir == "" { // Without a running agent, there is no password file.
 		cmd.Env = append(cmd.Env, "PGPASSWORD="+*a.password.Load())
 	}
-	return local.RunChild(ctx, cmd, func(string) {})
+	return a.server.RunChild(ctx, cmd, func(string) {})
 }
 
 // keepalives makes libpq notice a lost host after half a minute instead of two hours. PostgreSQL applies neither

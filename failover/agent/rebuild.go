@@ -452,7 +452,7 @@ func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Back
 	release, err := holder.hold(ctx)
 	if err == nil {
 		defer release()
-		err = local.RunChild(copying, a.server.Command(copying, "pg_basebackup", args...), func(line string) {
+		err = a.server.RunChild(copying, a.server.Command(copying, "pg_basebackup", args...), func(line string) {
 			a.log.Debug("pg_basebackup", "line", line)
 			// The rebuild is no longer wanted, for example because an operator has canceled it.
 			if !inPlace && !stillWanted(t, a.deps.State(), a.deps.Backend) {

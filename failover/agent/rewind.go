@@ -219,7 +219,7 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 	}
 	// With empty input, postgres exits right after recovery.
 	cmd := a.server.Command(ctx, "postgres", args...)
-	err = local.RunChild(ctx, cmd, func(line string) {
+	err = a.server.RunChild(ctx, cmd, func(line string) {
 		if strings.Contains(line, "automatic recovery in progress") {
 			// Replay has begun, so recreate standby.signal. An error is ignored, because markStandby is
 			// called again when postgres exits.
@@ -264,7 +264,7 @@ func (a *Agent) runRewind(ctx context.Context, t *task, source *cluster.Backend,
 		"--target-pgdata=" + a.Paths().Data, "--source-server=options='-c jit=off' " + a.conninfo(source),
 		"--no-ensure-shutdown", "--progress",
 	}, more...)
-	return local.RunChild(ctx, a.server.Command(ctx, "pg_rewind", args...), func(line string) {
+	return a.server.RunChild(ctx, a.server.Command(ctx, "pg_rewind", args...), func(line string) {
 		a.log.Debug("pg_rewind", "line", line)
 		if p, ok := progressOf(line); ok {
 			t.progress.set(p, strings.TrimSpace(line))

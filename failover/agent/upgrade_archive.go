@@ -128,7 +128,7 @@ func (k *upgradeKeeper) resumeArchiving(ctx context.Context, h *pgupgrade.Host) 
 			}
 		}
 		if err := local.RunShell(ctx, h.BeforeArchiving, h.New.Data, k.a.server.ArchiveEnvironment(), archive.CommandTimeout); err != nil {
-			return err
+			return fmt.Errorf("run the command of --before-archiving: %w", err)
 		}
 	case primary.ArchivingHeld:
 		return nil

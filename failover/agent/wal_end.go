@@ -106,7 +106,7 @@ var waldumpRecord = regexp.MustCompile(`len \(rec/tot\): *\d+/ *(\d+),.* lsn: ([
 // begins there. It skips the records before from, because damage among those does not stop the replay.
 func (a *Agent) lastRecordEnd(ctx context.Context, file string, from cluster.LSN, segment uint64) (end cluster.LSN, err error) {
 	last, first := "", max(from, datadir.ParseWALFile(filepath.Base(file), segment).Start)
-	err = local.RunChild(ctx, a.server.Command(ctx, "pg_waldump", "--start="+first.String(), file), func(line string) {
+	err = a.server.RunChild(ctx, a.server.Command(ctx, "pg_waldump", "--start="+first.String(), file), func(line string) {
 		if strings.HasPrefix(line, "rmgr:") {
 			last = line
 		}

@@ -47,6 +47,7 @@ var imports = map[string]struct {
 	"internal/postgres/signalsql":  {[]string{"internal/postgres/pgwire"}, "it only rewrites a statement and its errors"},
 	"internal/network/halfopen":    {[]string{"internal/sleep"}, "it only counts and delays connections"},
 	"internal/postgres/claim":      {[]string{"internal/sleep"}, "it only needs to wait between two tries"},
+	"internal/host/run":            {[]string{"internal/text/conceal"}, "it only needs to remove secrets from a command's output"},
 	"internal/host/secretfile":     {[]string{"internal/joining/identity", "internal/text/textfile"}, "it only needs to decode a file and to recognize a key"},
 	"internal/archtest":            {nil, "it parses the other packages instead of importing them"},
 	"lb":                           {[]string{"internal/cluster"}, "a verdict depends only on the query string and on snapshots"},
@@ -162,7 +163,7 @@ const commandsApart = "the commands that change a host share code only through t
 // shared lists small single-purpose packages that any package may import. They import no other package of the
 // module unless the imports table allows it.
 var shared = []string{
-	"internal/host/atomicfile", "internal/cluster/cause", "internal/host/certfile", "internal/text/cleantext", "internal/host/exhaustion", "internal/network/halfopen", "internal/cluster/diskowner", "internal/postgres/libpq", "internal/logthrottle", "internal/text/manpage", "internal/notify", "internal/host/osuser", "internal/postgres/pgaddr", "internal/postgres/pgconf", "internal/postgres/pgdata", "internal/postgres/pgprobe", "internal/postgres/pgproc", "internal/postgres/pgwal", "internal/host/secretfile", "internal/text/shellquote", "internal/postgres/signalsql", "internal/postgres/sqlquote", "internal/text/textfile", "internal/network/unixsocket", "internal/host/volumes",
+	"internal/host/atomicfile", "internal/cluster/cause", "internal/host/certfile", "internal/text/cleantext", "internal/text/conceal", "internal/host/exhaustion", "internal/network/halfopen", "internal/cluster/diskowner", "internal/postgres/libpq", "internal/logthrottle", "internal/text/manpage", "internal/notify", "internal/host/osuser", "internal/postgres/pgaddr", "internal/postgres/pgconf", "internal/postgres/pgdata", "internal/postgres/pgprobe", "internal/postgres/pgproc", "internal/postgres/pgwal", "internal/host/secretfile", "internal/text/shellquote", "internal/postgres/signalsql", "internal/postgres/sqlquote", "internal/text/textfile", "internal/network/unixsocket", "internal/host/volumes",
 	"internal/postgres/claim", "internal/host/cpulimit", "internal/postgres/hbablock", "internal/network/hostnames", "internal/host/inputlimit", "internal/joining/invite", "internal/postgres/keepalive", "internal/postgres/loginlog", "internal/routing", "internal/sleep", "internal/host/run", "internal/host/suspend", "internal/cluster/timing", "internal/version",
 }
 

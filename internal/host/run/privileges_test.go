@@ -59,7 +59,7 @@ func checkPrivileges(t *testing.T) {
 		Capabilities:            {both, max(own, 0)},
 		Capabilities | Priority: {both, own},
 	} {
-		c := Command{Args: []string{"sh", "-c", "grep CapAmb /proc/self/status; nice; exit 1"}, Timeout: time.Minute, Keep: keep}
+		c := Command{Args: []string{"sh", "-c", "grep CapAmb /proc/self/status; nice; exit 1"}, Timeout: time.Minute, Keep: keep, PublicArgs: true}
 		if got, want := fmt.Sprint(c.Run(t.Context())), fmt.Sprintf("exit status 1: CapAmb:\t%016x; %d", want.ambient, want.nice); got != want {
 			t.Errorf("Run with Keep %b = %q, want %q", keep, got, want)
 		}

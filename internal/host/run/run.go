@@ -14,10 +14,13 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/text/conceal"
 )
 
 const (
@@ -25,6 +28,8 @@ const (
 	// advice to read the program's help.
 	errorLines = 5
 	errorBytes = 500
+	// keptBytes exceeds errorBytes, so that the output is cut only after its secrets have been removed.
+	keptBytes = 16 << 10
 	// pipeWait is how long Run waits for a pipe that a background job keeps open.
 	pipeWait = time.Second
 )
@@ -37,6 +42,10 @@ type Command struct {
 	Input   []byte        // standard input
 	Timeout time.Duration // 0 for no limit
 	Keep    Privileges
+
+	// An error repeats neither Secrets nor, unless PublicArgs is true, the arguments, even if the program prints them.
+	Secrets    []string
+	PublicArgs bool
 
 	// Output receives the whole output before Run returns an error, unless it is nil or a background job keeps the pipe open.
 	Output io.Writer
@@ -94,10 +103,17 @@ func (c Command) Run(ctx context.Context) error {
 		}
 	case <-time.After(pipeWait):
 	}
-	if text := output.String(); text != "" {
+	if text := output.lastLines(c.secrets()); text != "" {
 		return fmt.Errorf("%w: %s", err, text)
 	}
 	return err
+}
+
+func (c Command) secrets() []string {
+	if c.PublicArgs {
+		return c.Secrets
+	}
+	return slices.Concat(c.Secrets, c.Args, []string{strings.Join(c.Args, " ")})
 }
 
 func (c Command) cmd(ctx context.Context, output *os.File) *exec.Cmd {
@@ -142,7 +158,7 @@ func (c Command) runWatched(cmd *exec.Cmd) error {
 	return err
 }
 
-// tail is an io.Writer that keeps the last errorBytes bytes.
+// tail is an io.Writer that keeps the last keptBytes bytes.
 type tail struct {
 	mu   sync.Mutex
 	last []byte
@@ -151,15 +167,17 @@ type tail struct {
 func (t *tail) Write(p []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.last = append(t.last, p[max(0, len(p)-errorBytes):]...)
-	t.last = t.last[max(0, len(t.last)-errorBytes):]
+	t.last = append(t.last, p[max(0, len(p)-keptBytes):]...)
+	t.last = t.last[max(0, len(t.last)-keptBytes):]
 	return len(p), nil
 }
 
-func (t *tail) String() string {
+// lastLines returns the part of the output that an error includes.
+func (t *tail) lastLines(secrets []string) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return LastLines(strings.TrimSpace(strings.ToValidUTF8(string(t.last), "")), errorLines)
+	text := conceal.In(string(t.last), secrets...)
+	return LastLines(strings.TrimSpace(strings.ToValidUTF8(text[max(0, len(text)-errorBytes):], "")), errorLines)
 }
 
 // LastLines returns the last n lines of text that are not empty, joined into one line.

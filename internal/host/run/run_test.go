@@ -36,12 +36,17 @@ func TestResult(t *testing.T) {
 		{script: "echo warning >&2", want: "<nil>"},
 		{script: "exit 3", want: "exit status 3"},
 		{script: "echo no plug; echo; echo use -h >&2; exit 1", want: "exit status 1: no plug; use -h"},
-		{script: "seq 100000; exit 1", want: "exit status 1: 99996; 99997; 99998; 99999; 100000"},
+		{script: "seq $((50000*2)); exit 1", want: "exit status 1: 99996; 99997; 99998; 99999; 100000"},
 		{script: `printf 'ä%.0s' $(seq 1000); echo; exit 1`, want: "exit status 1: " + strings.Repeat("ä", errorBytes/2-1)},
 		{"echo out; echo err >&2; exit 1", func(c *Command) { c.DiscardStdout = true }, "exit status 1: err"},
 		{"cat; exit 1", func(c *Command) { c.Input = []byte("{}\n") }, "exit status 1: {}"},
 		{"exit 0", func(c *Command) { c.Input = make([]byte, 1<<20) }, "<nil>"},
 		{"echo $A $PWD; exit 1", func(c *Command) { c.Env, c.Dir = []string{"A=b"}, "/" }, "exit status 1: b /"},
+		{script: "echo wrong Tr0ub4dor; exit 1", want: "exit status 1: wrong (hidden)"},
+		{script: "printf 'Tr0ub4dor %0492d' 0; exit 1", want: "exit status 1: hidden) " + strings.Repeat("0", 492)},
+		{"echo $0; exit 1", func(c *Command) { c.Args = append(c.Args, "open sesame") }, "exit status 1: (hidden)"},
+		{"echo $1; exit 1", func(c *Command) { c.Args = append(c.Args, "--token", "sesame") }, "exit status 1: (hidden)"},
+		{"echo Db_1; exit 1", func(c *Command) { c.PublicArgs = true }, "exit status 1: Db_1"},
 		{"sleep 60", func(c *Command) { c.Timeout = 10 * time.Millisecond }, "no result within 10ms"},
 	} {
 		c := shell(tt.script)

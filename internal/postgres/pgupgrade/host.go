@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
+	"github.com/pgproxy/pgproxy/internal/text/conceal"
 )
 
 // A Host carries out a Plan. Only one of its methods may run at a time.
@@ -120,7 +121,7 @@ func (h *Host) pgUpgrade(ctx context.Context, from, to server, args ...string) e
 		return fmt.Errorf("pg_upgrade has failed: %w", exit)
 	}
 	if err != nil && ctx.Err() == nil {
-		if details := upgradeFailure(to.Data); details != "" { // Its own output only names the files that have them.
+		if details := conceal.In(upgradeFailure(to.Data), to.secrets()...); details != "" { // Its own output only names the files that have them.
 			return fmt.Errorf("pg_upgrade has failed: %s", details)
 		}
 	}

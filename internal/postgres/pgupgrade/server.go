@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/host/run"
 	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/text/conceal"
 	"github.com/pgproxy/pgproxy/internal/text/shellquote"
 )
 
@@ -52,9 +53,12 @@ func (s server) command(program string, args ...string) run.Command {
 	env := []string{"PGHOST=" + s.h.Dir, fmt.Sprint("PGPORT=", privatePort), "PGUSER=" + s.h.Live.User, sessionVariable(s.h.From)}
 	return run.Command{
 		Args: append([]string{filepath.Join(s.Bin, program)}, args...), Dir: s.h.Dir, Timeout: programTimeout, EndWithParent: true,
-		Env: append(s.h.RewriteAll(s.h.Env), env...),
+		Env: append(s.h.RewriteAll(s.h.Env), env...), PublicArgs: true, Secrets: s.secrets(),
 	}
 }
+
+// secrets returns the values that no error may repeat.
+func (s server) secrets() []string { return pgconf.Secrets(s.settings(), s.h.Options...) }
 
 // run runs one of the server's programs.
 func (s server) run(ctx context.Context, program string, args ...string) error {
@@ -182,7 +186,7 @@ func (s server) while(ctx context.Context, options []string, f func() error) err
 	}
 	wait := fmt.Sprint(int(programTimeout.Seconds()))
 	if err := s.run(ctx, "pg_ctl", "start", "-s", "-w", "-t", wait, "-D", s.Data, "-l", log, "-o", s.options(options...)); err != nil {
-		if text := errorsIn(readText(log)); text != "" {
+		if text := errorsIn(conceal.In(readText(log), s.secrets()...)); text != "" {
 			err = errors.New(text)
 		}
 		return fmt.Errorf("PostgreSQL %d does not start: %w", s.version, err)

@@ -203,7 +203,7 @@ func (k *Keeper) runCommand(ctx context.Context, command, name string) (err erro
 	defer file.Close()
 	before := pageHeaderOf(file)
 	if err := local.RunShell(ctx, expand(command, name), k.deps.Server.DataDir(), k.deps.Server.ArchiveEnvironment(), CommandTimeout); err != nil {
-		return err
+		return fmt.Errorf("run archive_command: %w", err)
 	}
 	// A standby recycles old segments regardless of their archive status. If the page header has changed, the
 	// file was overwritten while the command ran, and the archived copy may be corrupt.

@@ -3,6 +3,7 @@ package archive
 import (
 	"context"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"strings"
 
@@ -31,7 +32,7 @@ func Drain(ctx context.Context, dataDir, command string, environment []string) e
 			return errNoCommand
 		}
 		if err := local.RunShell(ctx, expand(command, name), dataDir, append(environment, "PGDATA="+dataDir), CommandTimeout); err != nil {
-			return err
+			return fmt.Errorf("run archive_command for %s: %w", name, err)
 		}
 		status := filepath.Join(dataDir, "pg_wal", "archive_status", name)
 		if err := disk.Rename(status+".ready", status+".done"); err != nil {

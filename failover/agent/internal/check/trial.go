@@ -203,7 +203,7 @@ func (c *pass) trialStart(ctx context.Context, host local.Startup, settings map[
 	}
 	var lines []string
 	var passed bool
-	err := local.RunChild(ctx, cmd, func(line string) {
+	err := s.RunChild(ctx, cmd, func(line string) {
 		passed = passed || strings.Contains(line, `"`+trialEnd+`"`)
 		if !trialNoise.MatchString(line) {
 			lines = append(lines[max(0, len(lines)-3):], line)
@@ -219,7 +219,7 @@ func (c *pass) trialStart(ctx context.Context, host local.Startup, settings map[
 	case exit.ExitCode() != 1:
 		lines = append(lines, exit.String())
 	}
-	return &refusedError{strings.ReplaceAll(strings.Join(lines, "; "), scratch, data)}
+	return &refusedError{strings.ReplaceAll(s.Conceal(strings.Join(lines, "; ")), scratch, data)}
 }
 
 // createScratch creates the data directory of a trial. It holds only copies, so that the trial changes no real file.

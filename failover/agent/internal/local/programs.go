@@ -22,6 +22,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/host/run"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // Command returns a Cmd for one of PostgreSQL's binaries. The binary runs with untranslated messages and
@@ -97,8 +98,9 @@ func (e *NotStartedError) Error() string { return e.err.Error() }
 func (e *NotStartedError) Unwrap() error { return e.err }
 
 // RunChild runs cmd and calls line for each line of its output. The child process is killed when pgproxy
-// exits for any reason (Pdeathsig). If the command fails, the error includes its last lines of output.
-func RunChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
+// exits for any reason (Pdeathsig). If the command fails, the error includes its last lines of output. Unlike those, the
+// arguments of line have not passed through Conceal.
+func (s *Server) RunChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
 	var mu struct {
 		sync.Mutex
 		tail []string
@@ -116,16 +118,16 @@ func RunChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
 			mu.tail = append(mu.tail[max(0, len(mu.tail)-5):], text)
 			mu.Unlock()
 		}
-		s := bufio.NewScanner(r)
-		s.Split(scanLines)
-		for s.Scan() {
-			if s.Text() == "" {
+		lines := bufio.NewScanner(r)
+		lines.Split(scanLines)
+		for lines.Scan() {
+			if lines.Text() == "" {
 				continue
 			}
-			line(s.Text())
-			keep(s.Text())
+			line(lines.Text())
+			keep(lines.Text())
 		}
-		if err := s.Err(); err != nil { // a line was too long for the scanner
+		if err := lines.Err(); err != nil { // a line was too long for the scanner
 			keep(fmt.Sprintf("the remaining output was not read: %v", err))
 			_, _ = io.Copy(io.Discard, r)
 		}
@@ -146,7 +148,7 @@ func RunChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	return fmt.Errorf("run %s: %w: %s", filepath.Base(cmd.Path), err, strings.Join(mu.tail, "; "))
+	return fmt.Errorf("run %s: %w: %s", filepath.Base(cmd.Path), err, s.Conceal(strings.Join(mu.tail, "; ")))
 }
 
 // scanLines is a bufio.SplitFunc that splits at \n and at \r, because progress reports end with \r.
@@ -160,21 +162,22 @@ func scanLines(data []byte, atEOF bool) (advance int, token []byte, err error) {
 	return 0, nil, nil
 }
 
-// shell runs agent.start_command or agent.stop_command and waits for it, until the server has made no progress for
-// agent.stop_timeout.
-func (s *Server) shell(ctx context.Context, command string) error {
+// shell runs the command of agent.start_command or agent.stop_command, which key names, and waits for it, until the server
+// has made no progress for agent.stop_timeout.
+func (s *Server) shell(ctx context.Context, key, command string) error {
 	ctx, cancel := s.WhileAdvancing(ctx, s.cfg.StopTimeout)
 	defer cancel()
-	return RunShell(ctx, command, s.cfg.StateDir, ownEnvironment(), 0)
-}
-
-// RunShell runs a shell command in dir, and kills it after timeout unless that is 0.
-func RunShell(ctx context.Context, command, dir string, environment []string, timeout time.Duration) error {
-	shell := run.Command{Args: []string{"/bin/sh", "-c", command}, Dir: dir, Env: environment, Timeout: timeout}
+	settings, _ := s.FileSettings() // The command may print the server log.
+	shell := run.Command{Args: []string{"/bin/sh", "-c", command}, Dir: s.cfg.StateDir, Env: ownEnvironment(), Secrets: pgconf.Secrets(settings)}
 	if err := shell.Run(ctx); err != nil {
-		return fmt.Errorf("run %q: %w", command, err)
+		return fmt.Errorf("run %s: %w", key, err)
 	}
 	return nil
+}
+
+// RunShell runs a shell command in dir, and kills it after timeout unless that is 0. An error does not name the command.
+func RunShell(ctx context.Context, command, dir string, environment []string, timeout time.Duration) error {
+	return run.Command{Args: []string{"/bin/sh", "-c", command}, Dir: dir, Env: environment, Timeout: timeout}.Run(ctx)
 }
 
 // ReadControl runs pg_controldata and parses its output.
@@ -200,7 +203,8 @@ func (s *Server) ConfiguredValue(ctx context.Context, options []string, name str
 	}
 	out, err := s.PostgresCommand(ctx, args...).Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		return "", fmt.Errorf("read the server's configuration: %s", run.LastLines(logPrefix.ReplaceAllString(skippedFile.ReplaceAllString(string(exit.Stderr), ""), "$1"), 3))
+		messages := logPrefix.ReplaceAllString(skippedFile.ReplaceAllString(string(exit.Stderr), ""), "$1")
+		return "", fmt.Errorf("read the server's configuration: %s", run.LastLines(s.Conceal(messages), 3))
 	}
 	if err != nil {
 		return "", fmt.Errorf("read the server's configuration: %w", err)

@@ -70,7 +70,7 @@ func (s *Server) Start(ctx context.Context) error {
 		if !found {
 			why = strings.TrimPrefix(ctl.output()+"; "+why, "; ")
 		}
-		err = fmt.Errorf("start server: %w; %s", err, why)
+		err = fmt.Errorf("start server: %w; %s", err, s.Conceal(why))
 		short := s.configuredShortages(ctx, s.ConfigOption())
 		if len(short) > 0 {
 			err = fmt.Errorf("%w; settings are too low for a standby: %v", err, short)
@@ -164,7 +164,7 @@ func (c *pgCtl) output() string {
 // nil if agent.start_command was used.
 func (s *Server) launch(ctx context.Context) (*pgCtl, error) {
 	if s.cfg.StartCommand != "" {
-		err := s.shell(ctx, s.cfg.StartCommand)
+		err := s.shell(ctx, "agent.start_command", s.cfg.StartCommand)
 		if err != nil && ctx.Err() == nil && s.Progress().StartupPID != 0 { // the command has a timeout of its own
 			s.log.Warn("agent.start_command has failed, but the server is starting", "err", err)
 			return nil, nil

@@ -97,7 +97,7 @@ func (s *Server) requestStop(ctx context.Context, pid int) error {
 			defer time.AfterFunc(stopCommandWait, func() { _ = datadir.Signal(pid, syscall.SIGINT) }).Stop()
 		}
 		// A command such as pg_ctl has a timeout of its own. systemctl needs D-Bus, which may have stopped already.
-		if err := s.shell(ctx, s.cfg.StopCommand); err != nil && !s.hostStops.Load() && !datadir.Stopping(s.DataDir()) {
+		if err := s.shell(ctx, "agent.stop_command", s.cfg.StopCommand); err != nil && !s.hostStops.Load() && !datadir.Stopping(s.DataDir()) {
 			return err
 		} else if err != nil && ctx.Err() == nil {
 			s.log.Warn("agent.stop_command failed while the host or the server is shutting down", "err", err)

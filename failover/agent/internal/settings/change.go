@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 	"github.com/pgproxy/pgproxy/internal/sleep"
+	"github.com/pgproxy/pgproxy/internal/text/conceal"
 )
 
 // This file changes shared settings on the running server. ALTER SYSTEM accepts values with which no session can
@@ -24,8 +25,9 @@ import (
 
 // rejectedError means that a change has failed because of its values.
 type rejectedError struct {
-	step cluster.RejectionStep
-	err  error
+	step    cluster.RejectionStep
+	err     error
+	secrets []string // values that err may quote
 }
 
 func (e *rejectedError) Unwrap() error { return e.err }
@@ -35,7 +37,7 @@ func (e *rejectedError) Error() string {
 	if pg, ok := query.PgError(e.err); ok {
 		text = strings.Join(slices.DeleteFunc([]string{pg.Message, pg.Detail, pg.Hint}, func(s string) bool { return s == "" }), "; ")
 	}
-	if e.step == cluster.RejectedLogin {
+	if text = conceal.In(text, e.secrets...); e.step == cluster.RejectedLogin {
 		return "logins fail with the new values: " + text
 	}
 	return text
@@ -150,7 +152,11 @@ func (k *Keeper) write(ctx context.Context, conn query.Conn, changes autoconf.En
 		return err
 	})
 	if pg, ok := query.PgError(err); ok && pg.SeverityUnlocalized == "ERROR" && !isPassing(err) {
-		return &rejectedError{cluster.RejectedValue, err}
+		values := make(map[string]string)
+		for name, entry := range changes {
+			values[name] = entry.Value
+		}
+		return &rejectedError{cluster.RejectedValue, err, pgconf.Secrets(values)}
 	}
 	if err != nil {
 		return err
@@ -183,7 +189,7 @@ func (k *Keeper) tryLogins(ctx context.Context, asMonitor bool) error {
 	if err == nil || ctx.Err() != nil || isPassing(err) {
 		return err
 	}
-	return &rejectedError{cluster.RejectedLogin, err}
+	return &rejectedError{step: cluster.RejectedLogin, err: err}
 }
 
 // blame returns the error of a change that has been undone. A failed login counts against the values only if the same
