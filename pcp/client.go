@@ -34,6 +34,7 @@ type Client struct {
 	prefix string // part of the path that selects a cluster
 	server string // socket path, address or member name to show in error messages
 	token  string
+	public bool // see Target.Public
 
 	ifNeeded bool
 	onEffect *func(Effect) // may be nil; the pointer keeps Client comparable
@@ -229,6 +230,9 @@ func (c *Client) send(ctx context.Context, method, path string, payload any) (*h
 			return nil, fmt.Errorf("encode request: %w", err)
 		}
 		body = bytes.NewReader(data)
+	}
+	if c.public {
+		path = publicPrefix + path
 	}
 	req, err := http.NewRequestWithContext(ctx, method, c.base+"/v1/"+c.prefix+path, body)
 	if err != nil {

@@ -36,6 +36,10 @@ type Target struct {
 	Port       int
 	SecretFile string // file with the members' secret (watchdog.secret_file)
 	TokenFile  string // file with the operator token (pcp.token_file); takes precedence over SecretFile
+
+	// Public limits the client to the queries of a bug report, whose responses then have no text of an error. Members
+	// before release 1.6.0 refuse such a client's requests.
+	Public bool
 }
 
 // NewClient returns a client for t. It does not open a connection.
@@ -47,7 +51,7 @@ func NewClient(t Target) (*Client, error) {
 		IdleConnTimeout:     time.Minute,
 		TLSHandshakeTimeout: connectTimeout,
 	}
-	c := &Client{http: &http.Client{Transport: transport}}
+	c := &Client{http: &http.Client{Transport: transport}, public: t.Public}
 	if t.Socket != "" {
 		c.server, c.base = t.Socket, "http://pgproxy"
 		transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 )
@@ -185,10 +186,11 @@ func (s *Server) handler() http.Handler {
 		out := newResponse(w)
 		out.log = s.log
 		cluster, name := splitPath(r.URL.Path)
-		if s.endpoints[r.Method+" "+name] == nil {
+		name, public := strings.CutPrefix(name, publicPrefix)
+		if s.endpoints[r.Method+" "+name] == nil || public && !slices.Contains(publicVerbs, r.Method+" "+name) {
 			name = ""
 		}
-		err := s.handleRequest(r, cluster, name, out)
+		err := s.handleRequest(r, cluster, name, public, out)
 		if err != nil {
 			out.fail(err)
 		}
@@ -202,7 +204,7 @@ func (s *Server) handler() http.Handler {
 }
 
 // handleRequest authenticates a request, reads its body and calls the endpoint with the given name.
-func (s *Server) handleRequest(r *http.Request, cluster, name string, out *response) error {
+func (s *Server) handleRequest(r *http.Request, cluster, name string, public bool, out *response) error {
 	by, err := s.authenticate(r)
 	if err != nil {
 		out.w.Header().Set("Connection", "close") // free the connection slot that an unauthenticated client occupies
@@ -226,6 +228,9 @@ func (s *Server) handleRequest(r *http.Request, cluster, name string, out *respo
 		return err
 	}
 	out.log = target.log
+	if public {
+		target = target.public()
+	}
 	cut := target.deps.cutOff()
 	if cut != nil && r.Method == http.MethodGet {
 		if err := cut.setHeader(out.w.Header()); err != nil {

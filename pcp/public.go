@@ -36,6 +36,37 @@ func (d *Deps) Public() Deps {
 	return p
 }
 
+// publicPrefix precedes the name of an endpoint in the requests of a client with Target.Public. An earlier release would
+// ignore a parameter or a header, and send the full response.
+const publicPrefix = "public/"
+
+// publicVerbs lists the endpoints that accept publicPrefix.
+var publicVerbs = []string{
+	"GET clusters", "GET status", "GET nodes", "GET watchdog", "GET health", "GET events", "GET history", "GET pools", "GET slots", "GET config/diff",
+}
+
+// public returns a server that handles one request for publicVerbs. Its responses have no error texts, but unlike those
+// for unauthenticated readers, they name roles and databases.
+func (s *Server) public() *Server {
+	p := &Server{deps: s.deps.Public(), log: s.log}
+	p.endpoints = p.verbs()
+	p.endpoints["GET clusters"], p.endpoints["GET pools"] = s.clusters, s.pools
+	p.endpoints["GET slots"] = func(ctx context.Context, r *request) error {
+		if err := s.slots(ctx, r); err != nil {
+			return conflict("the logical slots are not known")
+		}
+		return nil
+	}
+	p.endpoints["GET config/diff"] = func(ctx context.Context, r *request) error {
+		hosts, unknown := s.deps.describeHosts(ctx)
+		for member := range unknown {
+			unknown[member] = "see pgproxy config diff"
+		}
+		return r.out.value(ConfigDiff{Differences: differences(hosts), Unknown: unknown})
+	}
+	return p
+}
+
 // publicCluster is a read-only Cluster that exposes only the public part of the cluster state. It caches that
 // part until the state changes.
 type publicCluster struct {

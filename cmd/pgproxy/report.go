@@ -56,8 +56,8 @@ func newReportCommand() *cobra.Command {
 that responds, and the output of status, history, events and related commands. It also has this
 host's configuration file and journal, even if pgproxy is down. Run the command as root.
 
-The archive has names and addresses, but no secrets or statements. It omits commands, their output,
-URLs, and log lines about clients. Only its owner can read it. FILE must not exist, and is
+The archive has names and addresses, but no secrets or statements. It omits commands, URLs, the text
+of errors, and log lines about clients. Only its owner can read it. FILE must not exist, and is
 pgproxy-report-TIME.tar.gz by default.
 
 The command lists the contents, and the parts that it could not get. The exit status is 0 if the
@@ -94,18 +94,18 @@ func (c *reportCommand) Run(ctx context.Context, path string, stdout io.Writer) 
 	return nil
 }
 
-// add records a file of the archive. All text passes through it, so that none escapes the redaction.
+// add records a file of the archive.
 func (c *reportCommand) add(name, text string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.files[name] = redact.Text(text)
+	c.mu.files[name] = text
 }
 
 // miss records why the archive lacks a part.
 func (c *reportCommand) miss(part string, why any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.missing = append(c.mu.missing, redact.Text(fmt.Sprintf("  %s: %v\n", part, why)))
+	c.mu.missing = append(c.mu.missing, fmt.Sprintf("  %s: %v\n", part, why))
 }
 
 func (c *reportCommand) collect(ctx context.Context) {
@@ -170,7 +170,7 @@ func (c *reportCommand) addMembers(ctx context.Context, socket string) {
 		dir := "members/" + url.PathEscape(name)
 		c.add(dir+"/versions.txt", part.Versions)
 		c.add(dir+"/configuration.txt", part.Configuration)
-		c.add(dir+"/log.txt", part.Log)
+		c.add(dir+"/log.txt", redact.Log(part.Log, logqueue.RecentLines)) // Release 1.5.0 hides less.
 	}
 	for name, why := range report.Absent {
 		c.miss("member "+name, why)
@@ -180,10 +180,10 @@ func (c *reportCommand) addMembers(ctx context.Context, socket string) {
 	}
 }
 
-// addOutput runs an operator command. Its exit status does not matter, because status fails whenever there is a problem.
+// addOutput runs an operator command on the public form of the cluster state. Its exit status does not matter, because status fails whenever there is a problem.
 func (c *reportCommand) addOutput(ctx context.Context, socket, command string) {
 	var stdout, stderr strings.Builder
-	status := cli.Run(ctx, version, append(strings.Fields(command), "--socket", socket), &stdout, &stderr)
+	status := cli.RunPublic(ctx, version, append(strings.Fields(command), "--socket", socket), &stdout, &stderr)
 	if status != exitOK && stdout.Len() == 0 {
 		c.miss(command, strings.TrimPrefix(strings.TrimSpace(stderr.String()), "pgproxy: "))
 		return

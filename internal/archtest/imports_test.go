@@ -128,6 +128,8 @@ var imports = map[string]struct {
 	"bench":               {[]string{"internal/testing/await", "internal/testing/pgtest", "internal/testing/suitelock", "proxy/auth", "test/document"}, "the benchmark runs pgproxy as a binary, as users do; only its own clients use proxy/auth, to log in"},
 	"test":                {[]string{"..."}, "end-to-end tests may import any package"},
 
+	"cmd/pgproxy/internal/redact": {[]string{"internal/cluster/public"}, "it only needs to recognize pgproxy's own phrases"},
+
 	// The commands that change a host, and their layers. No rule admits a command, so none can import another.
 	"cmd/pgproxy/internal/setup":           {append([]string{"cmd/pgproxy/internal/member", "failover", "failover/agent", "internal/cluster", "internal/cluster/readiness", "internal/joining/founding", "internal/joining/identity", "pcp/cli", "proxy/admission", "proxy/auth", "watchdog", "watchdog/vip"}, belowCommands...), commandsApart},
 	"cmd/pgproxy/internal/setup/leave":     {append([]string{"failover", "failover/agent", "internal/cluster/readiness", "internal/joining/founding"}, belowCommands...), commandsApart},

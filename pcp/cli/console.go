@@ -43,6 +43,8 @@ func (c *console) flags(root *cobra.Command) {
 	f.StringVar(&c.target.TokenFile, "token-file", "", "file with the operator token (pcp.token_file), for use with --host instead of the secret")
 	f.StringVar(&c.cluster, "cluster", "", "name of the cluster, if the configuration has a clusters section")
 	f.StringVarP(&c.format, "output", "o", formatTable, "output format: table or json")
+	f.BoolVar(&c.target.Public, "public", false, "omit the text of errors, for pgproxy report")
+	f.Lookup("public").Hidden = true
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		c.program, c.notes = cmd.Root().Name(), cmd.ErrOrStderr()
 		c.prompt = newConfirmer(cmd.InOrStdin(), c.notes, c.prompt.yes || c.dryRun)

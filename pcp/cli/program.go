@@ -50,9 +50,9 @@ func Commands() []*cobra.Command {
 	return all
 }
 
-// Run is like Main for one command line of pgproxy, but does not handle signals.
-func Run(ctx context.Context, version string, args []string, stdout, stderr io.Writer) int {
-	return run(ctx, "pgproxy", version, args, stdout, stderr)
+// RunPublic is like Main for one query of pgproxy, but sets pcp.Target.Public, and does not handle signals.
+func RunPublic(ctx context.Context, version string, args []string, stdout, stderr io.Writer) int {
+	return run(ctx, "pgproxy", version, append([]string{"--public"}, args...), stdout, stderr)
 }
 
 // run executes one command line and returns the exit status. Unlike Main, it does not handle signals, so

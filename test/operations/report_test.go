@@ -22,7 +22,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// reportedConfig has a marked secret in each place that can have one. The hook fails, and prints its argument.
+// reportedConfig has a marked secret in each place that can have one. The hook fails, and prints its argument and a
+// secret from a file.
 const reportedConfig = `name: %[1]s
 data_dir: %[2]s/%[1]s
 listen: {address: "%[3]s", drain: 1s}
@@ -37,7 +38,7 @@ pcp: {listen: "%[7]s", unix_socket: %[2]s/%[1]s.sock, token_file: %[2]s/token}
 metrics: {listen: ""}
 log: {level: debug, slow: 1ms}
 on_event:
-  - {command: [/bin/sh, -c, "echo $0 >&2; exit 1", s3cret_argument]}
+  - {command: [/bin/sh, -c, "echo $0 >&2; cat %[2]s/headers >&2; exit 1", s3cret_argument]}
   - {url: "http://127.0.0.1:%[8]d/s3cret_url", header_file: %[2]s/headers}
 # s3cret_comment
 `
@@ -46,7 +47,9 @@ on_event:
 const journal = `#!/bin/sh
 echo 'level=INFO msg="before the last start"'
 echo 'level=WARN msg="slow statement" client=127.0.0.1:1 statement="SELECT s3cret_journal"'
-echo 'level=ERROR msg="fence" error="exit status 1: s3cret_output"'`
+echo 'level=ERROR msg="fence" error="exit status 1: s3cret_output"'
+echo 'level=WARN msg="cluster: trouble h1: a trial start fails: FATAL: command \"unwrap s3cret_message\" failed" what="s3cret_defect"'
+echo 'pgproxy: s3cret_exit'`
 
 // TestReport plants secrets and statements in three members, and searches the archive while all, one and none of them run.
 func TestReport(t *testing.T) {
@@ -131,7 +134,7 @@ func TestReport(t *testing.T) {
 	}
 	check("with all members", map[string]string{
 		"members/m1/versions.txt": "PostgreSQL 1", "members/m2/configuration.txt": "on_event[0].command: (hidden)", "members/m3/log.txt": "level=INFO",
-		"members/m2/log.txt": "changed=(hidden)", "members/m1/log.txt": "exit status 1: (hidden)",
+		"members/m2/log.txt": "changed=(hidden)", "members/m1/log.txt": "(hidden; exit status 1",
 		"cluster/status.txt": "h1", "cluster/events.txt": "pause", "contents.txt": "cluster/history.txt",
 		"local/journal.txt": "before the last start", "the output": "<nil>",
 	})
