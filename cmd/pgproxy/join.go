@@ -121,7 +121,8 @@ majority or commits would wait for a synchronous standby forever. Its plan lists
 tables and logical slots that the switchover would lose; "pgproxy promote --help" says when it refuses.
 
 It never deletes the data directory. It renames it, so that the server does not start again and
-the host can join a cluster with a new token.
+the host can join a cluster with a new token. It deletes the cluster secret, the operator token,
+their copies in /etc/pgproxy, and the secret file of "pgproxy form". The plan names these files.
 
 To remove a host that is lost, run "pgproxy watchdog remove" on another one. If the host returns,
 run "pgproxy leave --local" on it.`,

@@ -147,7 +147,10 @@ func TestAutomationWithAnsible(t *testing.T) {
 
 	play("--check", "1 1 1")
 	h1.run("! command -v pgproxy")
-	play("", "5 4 4")
+	play("", "4 3 3")
+	c.all(func(_ string, m *machine) {
+		m.runWithInput(secret, "! grep -rlsFf - -D skip /etc /root /run /tmp /var/lib/pgproxy | grep .")
+	})
 	play("", "0 0 0")
 	control.run("sed -i s/16MB/24MB/ ansible/inventory.yaml")
 	play("--check", "1 0 0")

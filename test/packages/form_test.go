@@ -76,7 +76,7 @@ func (c cluster) survivesFailover(lab *netlab.Lab, primary, survivor string) {
 }
 
 // TestFormKeepsData follows docs/automation.md through the refusals, an interrupted founding on the one host with data,
-// and the reinstallation of that host, and then of a majority.
+// and the reinstallation of that host, and then of a majority. A host that leaves then loses the secret.
 func TestFormKeepsData(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
@@ -143,11 +143,12 @@ func TestFormKeepsData(t *testing.T) {
 	h3.refuses("pgproxy takeover --yes --accept-loss", "--ignore-stopped")
 	h3.run("pgproxy takeover --yes --accept-loss --ignore-stopped")
 	h3.awaitOutput("pgproxy status || true", "^primary h3 ")
-	s.all(func(_ string, m *machine) { m.run(s.form) })
+	s.all(func(_ string, m *machine) { m.run("mv form.secret /srv && cd /srv && " + s.form) })
 	h3.run("pgproxy status --wait 50s")
 	if got := s.hosts["h1"].sql("app", "TABLE kept"); got != "42\n" {
 		t.Errorf("after the takeover, the table has %q, want 42", got)
 	}
+	s.hosts["h1"].run("pgproxy leave --yes && test ! -e /srv/form.secret")
 }
 
 // TestFormWithWitness founds a cluster across a partition, with a witness first in the list and a standby that exists

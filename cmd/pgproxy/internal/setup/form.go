@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -175,6 +176,9 @@ func (f *forming) linger(ctx context.Context) {
 // found runs Init. If that fails before the cluster can exist, it releases the other hosts from their promises.
 func (f *forming) found(ctx context.Context) error {
 	f.peers.withdraw()
+	if err := f.recordSecretFile(); err != nil {
+		return f.fail(ctx, err)
+	}
 	first := f.Init
 	first.Address, first.Secret, first.Scripted = f.view.Own.Address, f.peers.secrets[0], true
 	err := first.run(ctx)
@@ -197,6 +201,9 @@ func (f *forming) join(ctx context.Context, step founding.Step) error {
 			return err
 		}
 	}
+	if err := f.recordSecretFile(); err != nil {
+		return err
+	}
 	client, err := f.peers.clientFor(ctx, step.Via)
 	if err != nil {
 		return err
@@ -207,6 +214,15 @@ func (f *forming) join(ctx context.Context, step founding.Step) error {
 	err = j.run(ctx, client)
 	f.Result = j.Result
 	return err
+}
+
+// recordSecretFile writes host.FormSecretRecord. The promise has created its directory.
+func (f *forming) recordSecretFile() error {
+	path, err := filepath.Abs(f.SecretFile)
+	if err != nil || f.DryRun {
+		return err
+	}
+	return hostfs.WriteFile(host.FormSecretRecord, []byte(path), hostfs.Owner{}, 0o600)
 }
 
 // inspect describes the local server in the host's statement, and reports whether that has changed.

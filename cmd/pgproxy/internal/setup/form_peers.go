@@ -2,10 +2,7 @@ package setup
 
 import (
 	"context"
-	"crypto/hkdf"
-	"crypto/sha256"
 	"crypto/tls"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
@@ -24,9 +21,6 @@ import (
 )
 
 const (
-	// clusterSecretInfo is the HKDF info string for the members' secret. It must not change, because a host may be
-	// reinstalled with a later release.
-	clusterSecretInfo = "pgproxy form members' secret 1"
 	// askTimeout limits one query. A member without a leader needs five seconds to say so.
 	askTimeout = 8 * time.Second
 	// ownTokenTTL allows for a wrong clock. Nobody sees such a token.
@@ -59,11 +53,11 @@ func newPeers(secretFile, port string) (*peers, error) {
 	if !identity.Strong(secret) {
 		return nil, fmt.Errorf("the secret in %s could be guessed; make one with pgproxy keygen", secretFile)
 	}
-	derived, err := hkdf.Key(sha256.New, []byte(secret), nil, clusterSecretInfo, sha256.Size)
+	derived, err := founding.ClusterSecret(secret)
 	if err != nil {
 		return nil, fmt.Errorf("derive the members' secret: %w", err)
 	}
-	p := &peers{port: port, secrets: [2]string{base64.StdEncoding.EncodeToString(derived), secret}}
+	p := &peers{port: port, secrets: [2]string{derived, secret}}
 	for i, s := range p.secrets {
 		if p.identities[i], err = identity.New([]byte(s), asker.Name); err != nil {
 			return nil, err

@@ -10,6 +10,9 @@ type Delivery struct {
 	Delivered []string // the files from the cluster in ConfigDirectory, which pgproxy leave deletes
 }
 
+// FormSecretRecord holds the path of the file with which pgproxy form has admitted this host. pgproxy leave deletes both files.
+const FormSecretRecord = ConfigDirectory + "/.form-secret-path"
+
 // LeavingFile is the name of the configuration file from the removal of the member until the end of pgproxy leave.
 const LeavingFile = ConfigFile + ".leaving"
 

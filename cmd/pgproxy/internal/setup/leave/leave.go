@@ -122,11 +122,13 @@ func (l *leaving) hostSteps() []dialog.Step {
 	if l.server != nil {
 		steps = append(steps, l.retireData())
 	}
-	return append(steps, dialog.Step{
-		Title:   "Delete this host's copy of the cluster state and of the secrets",
-		Details: []string{"keep the configuration as " + host.ConfigFile + afterLeave},
-		Do:      l.forget,
-	})
+	forget, keys := dialog.Step{Title: "Delete this host's copy of the cluster state and of the secrets"}, l.keyFiles()
+	for _, path := range keys {
+		forget.Details = append(forget.Details, "delete "+path+", with which a host can join")
+	}
+	forget.Details = append(forget.Details, "keep the configuration as "+host.ConfigFile+afterLeave)
+	forget.Do = func(context.Context) error { return l.forget(keys) }
+	return append(steps, forget)
 }
 
 // retireData returns the step that renames the data directory, which lets the host join again.
@@ -151,8 +153,9 @@ func (l *leaving) retireData() dialog.Step {
 	return step
 }
 
-// forget removes what would let the host act as a member. Renaming the configuration file completes the command.
-func (l *leaving) forget(context.Context) error {
+// forget removes what would let the host act as a member, including the result of keyFiles. Renaming the configuration file
+// completes the command.
+func (l *leaving) forget(keys []string) error {
 	c := l.cfg
 	var err error
 	// A data_dir in another place may hold other files, and the package's may hold a data directory by mistake.
@@ -164,9 +167,14 @@ func (l *leaving) forget(context.Context) error {
 		l.Printf("Delete the cluster state in %s yourself.\n", c.DataDir)
 	}
 	err = errors.Join(err, host.ForgetShared(c.DataDir))
+	for _, path := range keys {
+		if err := hostfs.Controller(path).Remove(path); err != nil { // It may be on a read-only mount.
+			l.Printf("Delete %s yourself, because a host can join with it (%v).\n", path, err)
+		}
+	}
 	var joined host.Delivery
 	_ = json.Unmarshal([]byte(hostfs.ReadText(host.JoinFile)), &joined) // A host that has not used join has no such file.
-	secrets := append(joined.Delivered, host.JoinFile, founding.PromiseFile, c.Watchdog.SecretFile, c.Monitor.PasswordFile, c.PCP.TokenFile)
+	secrets := append(joined.Delivered, host.JoinFile, host.FormSecretRecord, founding.PromiseFile, c.Watchdog.SecretFile, c.Monitor.PasswordFile, c.PCP.TokenFile)
 	if c.Agent != nil {
 		secrets = append(secrets, c.Agent.Replication.PasswordFile)
 	}

@@ -20,4 +20,4 @@
 
     - name: Maintain the cluster
       ansible.builtin.import_tasks: maintain.yaml
-      when: pgproxy_form is not skipped and not (ansible_check_mode and pgproxy_form is changed)
+      when: not (ansible_check_mode and pgproxy_form is changed)
