@@ -228,14 +228,17 @@ func TestUpdateAfterEarlierInit(t *testing.T) {
 	before := h1.files("/etc/postgresql /etc/pgproxy")
 	upgrade := readProcedure(t, "old-releases.md", "Stop and start all members")
 	h2 := c.hosts["h2"]
+	h1.wait("the old cluster is healthy", "", upgrade.step(1))
 	h1.put(deb)
 	h2.put(deb)
 	h2.run(upgrade.step(4) + "! systemctl restart pgproxy")
 	h2.awaitOutput("systemctl show -P ExecMainStatus pgproxy; journalctl -u pgproxy | grep -c 'stop pgproxy on all hosts'", "^78\n[12]$")
 	h1.run(upgrade.step(2) + upgrade.step(4))
+	h2.run(upgrade.step(3))
 	h1.run(upgrade.step(5))
 	h2.run(upgrade.step(5))
 	h1.awaitHealthyOf(2)
+	h1.run(upgrade.step(6))
 	if now := h1.files("/etc/postgresql /etc/pgproxy"); now != before {
 		t.Errorf("the upgrade has changed the files from\n%s\nto\n%s", before, now)
 	}
