@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/lb"
-	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 )
 
@@ -64,9 +63,7 @@ func (e *sessionEnv) preferred(attached string, hint lb.Target) string {
 	return e.setReadBackend(r, e.keepOrPickStandby(r, cmp.Or(attached, e.readBackend)))
 }
 
-var _ core.SnapshotBalancer = (*sessionEnv)(nil)
-
-// BalancesSnapshots implements core.SnapshotBalancer. It uses the primary's configured weight, because the weight in
+// BalancesSnapshots implements core.Env. It uses the primary's configured weight, because the weight in
 // the routing is also 0 during a pause and at another site.
 func (e *sessionEnv) BalancesSnapshots() bool {
 	e.updateRedirect()

@@ -62,9 +62,7 @@ func (e *sessionEnv) NoteNoLastValue(v *lb.Verdict) { e.cluster.NoLastVal.Add(v,
 // verdict v.
 func (e *sessionEnv) HasNoLastValue(v *lb.Verdict) bool { return e.cluster.NoLastVal.Has(v, e.time) }
 
-var _ core.LSNWaiter = (*sessionEnv)(nil)
-
-// ReadsFollowWrites implements core.LSNWaiter.
+// ReadsFollowWrites implements core.Env.
 func (e *sessionEnv) ReadsFollowWrites() bool {
 	return !e.session.client.readOnly && e.cluster.Settings().Balance.Consistency != lb.ConsistencyEventual
 }

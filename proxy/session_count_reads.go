@@ -9,17 +9,12 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
-var (
-	_ core.ReadCounter     = (*sessionEnv)(nil)
-	_ core.ConflictCounter = (*sessionEnv)(nil)
-)
-
-// CountConflict implements core.ConflictCounter.
+// CountConflict implements core.Env.
 func (e *sessionEnv) CountConflict(standby string) {
 	e.cluster.Conflicts.Note(standby, e.database.Name, time.Now())
 }
 
-// WhyPrimary implements core.ReadCounter.
+// WhyPrimary implements core.Env.
 func (e *sessionEnv) WhyPrimary() routing.Reason {
 	switch why := e.whyUnbalanced(); {
 	case why != routing.None:
@@ -51,7 +46,7 @@ func (e *sessionEnv) whyUnbalanced() routing.Reason {
 	return routing.None
 }
 
-// CountRead implements core.ReadCounter.
+// CountRead implements core.Env.
 func (e *sessionEnv) CountRead(read, example *lb.Verdict, route, preparation routing.Reason) {
 	switch {
 	case e.session.client.readOnly:

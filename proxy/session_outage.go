@@ -7,12 +7,10 @@ import (
 
 // internal/upstream/outage.go has the rules for reads while the primary is absent.
 
-var _ core.Outage = (*sessionEnv)(nil)
-
-// PrimaryAbsent implements core.Outage.
+// PrimaryAbsent implements core.Env.
 func (e *sessionEnv) PrimaryAbsent() bool { return e.cluster.Availability() == upstream.PrimaryAbsent }
 
-// Readers implements core.Outage.
+// Readers implements core.Env.
 func (e *sessionEnv) Readers() (names []string) {
 	for _, b := range e.cluster.State().Backends {
 		if e.takesReads(b.Name) {

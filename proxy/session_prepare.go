@@ -25,12 +25,6 @@ const (
 	untimedVariable = "PGPROXY_TEST_PREPARE_UNTIMED"
 )
 
-var (
-	_ core.Preparation   = (*sessionEnv)(nil)
-	_ core.Parameterizer = (*sessionEnv)(nil)
-	_ core.ReadTimer     = (*sessionEnv)(nil)
-)
-
 // prepareState is a session's view of pool.prepare.
 type prepareState struct {
 	rules       *prepare.Rules  // the rules from which rule was chosen
@@ -54,7 +48,7 @@ func (e *sessionEnv) prepareRule() *prepare.Rule {
 	return p.rule
 }
 
-// PrepareTerms implements core.Preparation.
+// PrepareTerms implements core.Env.
 func (e *sessionEnv) PrepareTerms() (core.PrepareMode, core.PrepareTerms) {
 	p := &e.prepare
 	switch {
@@ -102,7 +96,7 @@ func (e *sessionEnv) planKey(hash uint32) uint64 {
 	return uint64(e.prepare.roleHash)<<32 | uint64(hash^e.database.NameHash())
 }
 
-// BeginRead implements core.ReadTimer.
+// BeginRead implements core.Env.
 func (e *sessionEnv) BeginRead(hash uint32, first *[5]time.Duration) bool {
 	p := &e.prepare
 	if p.timing == nil {
@@ -119,20 +113,20 @@ func (e *sessionEnv) BeginRead(hash uint32, first *[5]time.Duration) bool {
 	return run == prepare.Prepared
 }
 
-// EndRead implements core.ReadTimer.
+// EndRead implements core.Env.
 func (e *sessionEnv) EndRead(timedOut bool) {
 	if m := e.prepare.timing; m != nil {
 		e.cluster.Plans.End(*m, e.time(), timedOut)
 	}
 }
 
-// ReplacesConstants implements core.Parameterizer.
+// ReplacesConstants implements core.Env.
 func (e *sessionEnv) ReplacesConstants() bool {
 	rule := e.prepareRule()
 	return rule != nil && rule.Constants != nil
 }
 
-// FindParameters implements core.Parameterizer. It matches except against each query as the client sent it, so that a
+// FindParameters implements core.Env. It matches except against each query as the client sent it, so that a
 // pattern can exclude single values.
 func (e *sessionEnv) FindParameters(sql []byte, found *lb.Constants) bool {
 	rule := e.prepare.rule
@@ -148,10 +142,10 @@ func (e *sessionEnv) FindParameters(sql []byte, found *lb.Constants) bool {
 	return true
 }
 
-// NoteParameters implements core.Parameterizer.
+// NoteParameters implements core.Env.
 func (e *sessionEnv) NoteParameters(n int) { e.stats.Add(stats.ReplacedConstants, uint64(n)) }
 
-// NoteUnfit implements core.Parameterizer.
+// NoteUnfit implements core.Env.
 func (e *sessionEnv) NoteUnfit(hash uint32, proof uint64) {
 	if e.ReplacesConstants() {
 		e.prepare.rule.Constants.NoteUnfit(hash^e.database.NameHash(), proof)

@@ -4,20 +4,17 @@ import (
 	"slices"
 
 	"github.com/pgproxy/pgproxy/lb"
-	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
-var _ core.Tenancy = (*sessionEnv)(nil)
-
-// Assignments implements core.Tenancy.
+// Assignments implements core.Env.
 func (e *sessionEnv) Assignments(sql []byte) []lb.Assignment { return lb.Assignments(sql, e.settings) }
 
-// SettingsRead implements core.Tenancy.
+// SettingsRead implements core.Env.
 func (e *sessionEnv) SettingsRead(sql []byte) ([]lb.SettingRead, bool) {
 	return lb.SettingsRead(sql, e.settings)
 }
 
-// SchemaRound implements core.Tenancy.
+// SchemaRound implements core.Env.
 func (e *sessionEnv) SchemaRound() uint64 {
 	if e.PrimaryAbsent() {
 		return e.database.LastSeenWriteTo(lb.Tables{Known: true, Schema: true})
@@ -25,7 +22,7 @@ func (e *sessionEnv) SchemaRound() uint64 {
 	return e.database.SchemaRound()
 }
 
-// EmptyByDefault implements core.Tenancy. The health checks examine a setting from its first use on.
+// EmptyByDefault implements core.Env. The health checks examine a setting from its first use on.
 func (e *sessionEnv) EmptyByDefault(name, standby string) bool {
 	observed := e.cluster.Observations()
 	empty := observed[e.cluster.State().Primary].Ready

@@ -7,8 +7,6 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
-var _ core.Vacater = (*sessionEnv)(nil)
-
 // vacancy is the state of a batch with a statement such as DROP DATABASE.
 type vacancy struct {
 	pending  int           // number of statements whose databases are not vacant yet
@@ -16,7 +14,7 @@ type vacancy struct {
 	cancels  []context.CancelFunc
 }
 
-// Vacate implements core.Vacater.
+// Vacate implements core.Env.
 func (e *sessionEnv) Vacate(sql []byte, parameters [][]byte) {
 	s := e.session
 	uses, sv := lb.DatabaseUses(sql, e.settings, parameters), s.mu.servers[core.Primary]
@@ -35,7 +33,7 @@ func (e *sessionEnv) Vacate(sql []byte, parameters [][]byte) {
 	})
 }
 
-// Vacating implements core.Vacater.
+// Vacating implements core.Env.
 func (e *sessionEnv) Vacating() bool { return e.vacancy != nil && e.vacancy.pending > 0 }
 
 // endVacancy is called after each batch. It lets pgproxy return to the databases that the batch needed.
@@ -55,6 +53,3 @@ func (e *sessionEnv) abandonVacancy() {
 		e.vacancy = nil
 	}
 }
-
-// CloseIdle implements core.Env. It does nothing, because Vacate has closed the connections that the role may close.
-func (*sessionEnv) CloseIdle(core.Slot) {}

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"github.com/pgproxy/pgproxy/internal/text/cleantext"
-	"github.com/pgproxy/pgproxy/proxy/core"
 )
 
 // Damage is an error with which a server has reported damaged data to a session.
@@ -17,9 +16,7 @@ const damageQueue = 16
 // Damage returns the channel on which the sessions report damaged data. They drop a report if it is full.
 func (u *Upstream) Damage() <-chan Damage { return u.damage }
 
-var _ core.DamageWatcher = (*sessionEnv)(nil)
-
-// StandbyDamaged implements core.DamageWatcher.
+// StandbyDamaged implements core.Env.
 func (e *sessionEnv) StandbyDamaged(backend, message string) {
 	select {
 	case e.session.upstream.damage <- Damage{Standby: backend, Message: cleantext.Message(message)}:
@@ -27,5 +24,5 @@ func (e *sessionEnv) StandbyDamaged(backend, message string) {
 	}
 }
 
-// PrimaryDamaged implements core.DamageWatcher.
+// PrimaryDamaged implements core.Env.
 func (e *sessionEnv) PrimaryDamaged(message string) { e.StandbyDamaged("", message) }

@@ -30,19 +30,7 @@ import (
 //     are compared with that description. If they differ, the batch runs once more too.
 //  6. No later batch may overtake the second try. So a batch with more input behind it stays unnamed, and input
 //     that arrives later waits.
-//  7. A read stays unnamed if the ReadTimer finds that the statement may be slower when it is prepared (timed_read.go).
-
-// Preparation is an optional extension of Env. It decides which plain reads a session in transaction mode
-// prepares, and counts them. Its methods must not block.
-type Preparation interface {
-	// PrepareTerms is called for each batch that may be a plain read.
-	PrepareTerms() (PrepareMode, PrepareTerms)
-	// ShouldPrepare is called for a plain read that its server connection has not prepared. hash is a
-	// checksum of the statement.
-	ShouldPrepare(hash uint32, sql []byte) bool
-	// NoteRead is called with the way in which a plain read runs.
-	NoteRead(hash uint32, run ReadRun)
-}
+//  7. A read stays unnamed if the proxy finds that the statement may be slower when it is prepared (timed_read.go).
 
 // PrepareMode says what the core does with a plain read.
 type PrepareMode uint8
@@ -90,7 +78,7 @@ type autoStatement struct {
 	hash      uint32
 	terms     PrepareTerms
 	settings  []byte           // see settings.planKey
-	firstRuns [5]time.Duration // see ReadTimer.BeginRead
+	firstRuns [5]time.Duration // see Preparation.BeginRead
 }
 
 // definition returns the query string and the declared types from a Parse message of the statement.
@@ -102,22 +90,14 @@ func (c *Core) beginsPlainRead() bool {
 	if !c.input.hasPlainStart() || !c.exchange.pooled() || !c.exchange.atRest() {
 		return false
 	}
-	p, ok := c.env.(Preparation)
-	if !ok {
-		return false
-	}
-	mode, _ := p.PrepareTerms()
+	mode, _ := c.env.PrepareTerms()
 	return mode == PrepareOn
 }
 
 // prepareRead returns the prepared statement that the queued messages must use, if they are a plain read that
 // qualifies, and nil otherwise. base is the client input that starts with them.
 func (c *Core) prepareRead(base []byte) *autoStatement {
-	p, ok := c.env.(Preparation)
-	if !ok {
-		return nil
-	}
-	mode, terms := p.PrepareTerms()
+	mode, terms := c.env.PrepareTerms()
 	if mode == PrepareOff || !c.input.hasPlainShape(base) || len(base) > c.input.queuedLen {
 		return nil
 	}
@@ -126,10 +106,10 @@ func (c *Core) prepareRead(base []byte) *autoStatement {
 		return nil
 	}
 	if mode == PrepareSample {
-		p.NoteRead(st.checksum(terms), RunSampled)
+		c.env.NoteRead(st.checksum(terms), RunSampled)
 		return nil
 	}
-	return c.prepareStatement(p, st, terms, base)
+	return c.prepareStatement(st, terms, base)
 }
 
 // checksum identifies a plain read under the given terms, apart from the session's settings.
@@ -138,21 +118,21 @@ func (st *statement) checksum(terms PrepareTerms) uint32 {
 }
 
 // prepareStatement counts the queued plain read of st, and returns the result of autoStatementFor.
-func (c *Core) prepareStatement(p Preparation, st *statement, terms PrepareTerms, base []byte) *autoStatement {
+func (c *Core) prepareStatement(st *statement, terms PrepareTerms, base []byte) *autoStatement {
 	hash := crc32.Update(st.checksum(terms), castagnoli, c.settings.planKey())
-	auto := c.autoStatementFor(p, st, hash, terms, base)
+	auto := c.autoStatementFor(st, hash, terms, base)
 	if auto == nil {
-		p.NoteRead(hash, RunUnnamed)
+		c.env.NoteRead(hash, RunUnnamed)
 		return nil
 	}
 	c.input.batch.leavesState = true
-	p.NoteRead(hash, RunPrepared)
+	c.env.NoteRead(hash, RunPrepared)
 	return auto
 }
 
 // autoStatementFor returns the connection's statement for the queued plain read, and prepares it if
 // necessary. It returns nil if the batch must stay unnamed.
-func (c *Core) autoStatementFor(p Preparation, st *statement, hash uint32, terms PrepareTerms, base []byte) *autoStatement {
+func (c *Core) autoStatementFor(st *statement, hash uint32, terms PrepareTerms, base []byte) *autoStatement {
 	slot := c.input.batch.slot
 	s, settings := c.exchange.conn(slot), c.settings.planKey()
 	switch {
@@ -172,7 +152,7 @@ func (c *Core) autoStatementFor(p Preparation, st *statement, hash uint32, terms
 		s.noteUse(have)
 		return have.auto
 	}
-	if !p.ShouldPrepare(hash, st.sqlText()) || !c.router.hasSchema(s, terms.Round) {
+	if !c.env.ShouldPrepare(hash, st.sqlText()) || !c.router.hasSchema(s, terms.Round) {
 		return nil
 	}
 	auto := &autoStatement{hash: hash, terms: terms, settings: settings}
@@ -207,7 +187,7 @@ func (pl *router) hasSchema(s *server, round uint64) bool {
 	if s.slot == Primary && !pl.exchange.refusesWrites() {
 		return true
 	}
-	if pl.outage() != nil { // a standby may count as current without being so
+	if pl.env.PrimaryAbsent() { // a standby may count as current without being so
 		return false
 	}
 	samples := pl.env.Samples()
@@ -293,8 +273,6 @@ func (c *Core) runAgain(s *server, a *autoStatement) {
 	if s.slot == Primary { // replayOnPrimary does this for a standby
 		s.hideResponses()
 	}
-	if p, ok := c.env.(Preparation); ok {
-		p.NoteRead(a.hash, RunAgain)
-	}
+	c.env.NoteRead(a.hash, RunAgain)
 	c.replayOnPrimary()
 }

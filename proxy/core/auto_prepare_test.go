@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
@@ -16,6 +17,7 @@ type fakePreparation struct {
 	runs        [RunSampled + 1]int
 	constants   bool // simple queries are prepared too
 	unfit       []uint32
+	timing      bool // BeginRead has been called since the last EndRead
 }
 
 func (p *fakePreparation) PrepareTerms() (PrepareMode, PrepareTerms) { return p.prepareMode, p.terms }
@@ -32,6 +34,18 @@ func (*fakePreparation) FindParameters(sql []byte, found *lb.Constants) bool {
 }
 
 func (p *fakePreparation) NoteRead(_ uint32, run ReadRun) { p.runs[run]++ }
+
+func (p *fakePreparation) BeginRead(uint32, *[5]time.Duration) bool {
+	p.timing = true
+	return true
+}
+
+func (p *fakePreparation) EndRead(bool) {
+	if !p.timing {
+		panic("BUG: EndRead was called without BeginRead")
+	}
+	p.timing = false
+}
 
 // TestPreparedReadSimulation is TestPooledSimulation for clients that mostly send plain reads and mostly wait for
 // each response. The schema changes while Proof stays the same, as it does until the change is reported, so the

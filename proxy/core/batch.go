@@ -32,7 +32,7 @@ type batch struct {
 	// beginsBalanced is true if the batch has the BEGIN of a transaction that may write but can start on a standby.
 	beginsBalanced bool
 	examined       bool // the core has decided whether to prepare the batch as a plain read
-	timed          bool // ReadTimer.BeginRead was called for the batch
+	timed          bool // Preparation.BeginRead was called for the batch
 	execute        bool // the batch contains Bind, Execute, Query or FunctionCall
 	large          bool // the batch is too large to queue or replay
 	// flushed is true if the messages up to a Flush were sent to a standby. The session keeps that connection

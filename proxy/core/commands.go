@@ -71,7 +71,7 @@ func (in *input) hasCommandQuery() bool {
 // for a connection if rule 1 applies, and reports whether it does.
 func (c *Core) AnswerHousekeeping() bool {
 	waits := c.phase == sessionOpen && (c.router.requestedSlot() != None || c.Queued()) && !c.exchange.replayPending()
-	if !waits || c.router.outage() != nil && slices.ContainsFunc(c.input.queued, runsNothing) || !c.answerQueuedCommands(nil) {
+	if !waits || c.env.PrimaryAbsent() && slices.ContainsFunc(c.input.queued, runsNothing) || !c.answerQueuedCommands(nil) {
 		return false
 	}
 	c.router.clearRequest()

@@ -20,19 +20,6 @@ import (
 //  3. After such a notice, or if the client's query succeeds despite such an error, the statement is not prepared again for
 //     this version of the schema.
 
-// Parameterizer is an optional extension of Preparation. Without it, simple queries are not prepared.
-type Parameterizer interface {
-	// ReplacesConstants reports whether the session's simple queries may be prepared.
-	ReplacesConstants() bool
-	// FindParameters sets found.List to the constants of a plain read that are to become parameters. It returns false
-	// if the query must run unchanged.
-	FindParameters(sql []byte, found *lb.Constants) bool
-	// NoteParameters is called with the number of constants that were replaced in a query that runs prepared.
-	NoteParameters(n int)
-	// NoteUnfit is called under rule 3. ShouldPrepare must then refuse the hash while PrepareTerms.Proof is proof.
-	NoteUnfit(hash uint32, proof uint64)
-}
-
 // parameterized is the memory in which the core turns a simple query into a statement with parameters.
 type parameterized struct {
 	found lb.Constants
@@ -46,8 +33,7 @@ func (in *input) isSimpleQuery() bool {
 
 // prepareQuery is prepareRead for a queue for which isSimpleQuery is true.
 func (c *Core) prepareQuery(base []byte) *autoStatement {
-	replacer, ok := c.env.(Parameterizer)
-	if !ok || !replacer.ReplacesConstants() {
+	if !c.env.ReplacesConstants() {
 		return nil
 	}
 	m := &c.input.queued[0]
@@ -59,18 +45,17 @@ func (c *Core) prepareQuery(base []byte) *autoStatement {
 		c.buffers.query = new(parameterized)
 	}
 	q, sql := c.buffers.query, m.sqlText(base)
-	p, ok := c.env.(Preparation)
-	if !ok || m.n != pgwire.HeaderLen+len(sql)+1 || !replacer.FindParameters(sql, &q.found) {
+	if m.n != pgwire.HeaderLen+len(sql)+1 || !c.env.FindParameters(sql, &q.found) {
 		return nil
 	}
 	q.st.parse = appendParameterizedParse(q.st.parse[:0], sql, q.found.List)
-	mode, terms := p.PrepareTerms()
+	mode, terms := c.env.PrepareTerms()
 	if mode != PrepareOn { // the configuration has just been reloaded
 		return nil
 	}
-	auto := c.prepareStatement(p, &q.st, terms, base)
+	auto := c.prepareStatement(&q.st, terms, base)
 	if auto != nil {
-		replacer.NoteParameters(len(q.found.List))
+		c.env.NoteParameters(len(q.found.List))
 	}
 	return auto
 }
@@ -155,7 +140,5 @@ func (x *exchange) judgeSuspect(failed bool) {
 
 // noteUnfit keeps the statement a from being prepared again (rule 3).
 func (x *exchange) noteUnfit(a *autoStatement) {
-	if replacer, ok := x.env.(Parameterizer); ok {
-		replacer.NoteUnfit(a.hash, a.terms.Proof)
-	}
+	x.env.NoteUnfit(a.hash, a.terms.Proof)
 }

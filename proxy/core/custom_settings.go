@@ -17,14 +17,13 @@ import (
 
 // chooseVerdict gives m and its statement the verdict of v.Conditions that applies now. b holds the bytes of m.
 func (c *Core) chooseVerdict(m *message, v *lb.Verdict, b []byte) {
-	env, ok := c.env.(Tenancy)
-	if !ok || m.typ == pgwire.Execute || m.typ == pgwire.Close {
+	if m.typ == pgwire.Execute || m.typ == pgwire.Close {
 		return
 	}
-	met := c.exchange.determines(env, v.Conditions.Settings)
+	met := c.exchange.determines(v.Conditions.Settings)
 	if met && v.Conditions.InText {
-		t := inText(env, m, v, b)
-		met = t.readsKnown && c.exchange.determines(env, t.reads)
+		t := inText(c.env, m, v, b)
+		met = t.readsKnown && c.exchange.determines(t.reads)
 	}
 	if v = v.Conditions.Unmet; met {
 		v = v.Conditions.Met
@@ -38,14 +37,14 @@ func (c *Core) chooseVerdict(m *message, v *lb.Verdict, b []byte) {
 }
 
 // determines reports whether the next statement would get the same values for reads on every server.
-func (x *exchange) determines(env Tenancy, reads []lb.SettingRead) bool {
+func (x *exchange) determines(reads []lb.SettingRead) bool {
 	// The core learns the effect of a statement only after its batch.
 	settled := !slices.ContainsFunc(x.input.queued, func(m message) bool {
 		return m.runs() && m.verdict != nil && m.verdict.Effects != 0 && m.verdict.Effects&lb.EffectBegin == 0
 	})
 	all := true
 	for _, read := range reads { // the health checks must learn all names at once
-		all = (settled && x.hasSet(read.Name) || read.OrNull && env.EmptyByDefault(read.Name, x.server[Standby].backend)) && all
+		all = (settled && x.hasSet(read.Name) || read.OrNull && x.env.EmptyByDefault(read.Name, x.server[Standby].backend)) && all
 	}
 	return all
 }

@@ -9,14 +9,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 )
 
-// DamageWatcher is an optional part of an Env. It learns of the errors that show damaged data (XX001 and XX002).
-type DamageWatcher interface {
-	// StandbyDamaged is called with a standby's error, unless the primary has returned such an error for the same batch.
-	StandbyDamaged(backend, message string)
-	// PrimaryDamaged is called with an error of the primary.
-	PrimaryDamaged(message string)
-}
-
 // damage is the error of a standby whose batch is running again on the primary.
 type damage struct{ backend, message string }
 
@@ -32,10 +24,9 @@ func (x *exchange) inspectDamage(slot Slot, code string, body []byte) {
 	if code != pgerrcode.DataCorrupted && code != pgerrcode.IndexCorrupted {
 		return
 	}
-	watcher, watched := x.env.(DamageWatcher)
 	raisedIn := func(prefix string) bool { return strings.HasPrefix(string(pgwire.ErrorField(body, 'F')), prefix) }
 	ofPage := slices.ContainsFunc(pageChecks, raisedIn)
-	if !watched || !ofPage && !slices.ContainsFunc(contentChecks, raisedIn) {
+	if !ofPage && !slices.ContainsFunc(contentChecks, raisedIn) {
 		return
 	}
 	s := x.server[slot]
@@ -43,11 +34,11 @@ func (x *exchange) inspectDamage(slot Slot, code string, body []byte) {
 	switch {
 	case s.writable:
 		x.writableCold().damage = nil
-		watcher.PrimaryDamaged(found.message)
+		x.env.PrimaryDamaged(found.message)
 	case slot == Standby && !x.boundToStandby():
 		x.writableCold().damage = &found
 	case ofPage: // The primary does not get to run the batch.
-		watcher.StandbyDamaged(found.backend, found.message)
+		x.env.StandbyDamaged(found.backend, found.message)
 	}
 }
 
@@ -55,6 +46,6 @@ func (x *exchange) inspectDamage(slot Slot, code string, body []byte) {
 func (x *exchange) confirmDamage() {
 	if found := x.cold.damage; found != nil {
 		x.cold.damage = nil
-		x.env.(DamageWatcher).StandbyDamaged(found.backend, found.message)
+		x.env.StandbyDamaged(found.backend, found.message)
 	}
 }

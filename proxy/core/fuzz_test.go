@@ -75,6 +75,7 @@ func compareFeeds(t *testing.T, pooled bool, client, primary, standby, order []b
 		fed[i] = &feed{play: newPlay(t), client: client, server: [...][]byte{Primary: primary, Standby: standby}}
 		fed[i].env.choose, fed[i].env.untilWrite = "h2", true
 		fed[i].env.readsAlone = true
+		fed[i].env.absent, fed[i].env.snapshots, fed[i].env.signals = len(primary)%4 == 3, len(standby)%2 == 0, true
 		if pooled {
 			fed[i].core.Begin(Start{Statements: NewStatements(), MaxStatements: 2})
 			continue

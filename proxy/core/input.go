@@ -42,7 +42,7 @@ type message struct {
 	bindsTime     bool   // a parameter may be a time such as 'now'; set only if startMayMove is true
 	signals       bool   // the statement has lb.Verdict.Signals
 	searched      bool   // the search for the target of that signal has begun
-	vacates       bool   // Vacater.Vacate has yet to be called for the message
+	vacates       bool   // Member.Vacate has yet to be called for the message
 }
 
 // usesClock reports whether the result of the message may depend on the server's clock.
@@ -95,7 +95,7 @@ type input struct {
 	// malformed is true if the client sent bytes that are not a valid message. They are forwarded unchanged
 	// to the primary.
 	malformed bool
-	vacates   bool // a queued message may have to wait for the Vacater
+	vacates   bool // a queued message may have to wait for Member.Vacate
 }
 
 // routable reports whether enough messages are queued to choose their destination.

@@ -2,32 +2,14 @@ package core
 
 import "github.com/pgproxy/pgproxy/lb"
 
-// Outage is an optional part of an Env. Without a primary to fall back on, it lets a read use any standby that is known
-// to have the writes that the read must see.
-type Outage interface {
-	// PrimaryAbsent reports whether the proxy has no primary.
-	PrimaryAbsent() bool
-	// Readers returns the standbys that take the session's reads.
-	Readers() []string
-}
-
-// outage returns nil unless the primary is absent.
-func (pl *router) outage() Outage {
-	if o, ok := pl.env.(Outage); ok && o.PrimaryAbsent() {
-		return o
-	}
-	return nil
-}
-
 // substitute returns a standby that can serve the queued read in place of the absent primary, or "".
 func (pl *router) substitute() string {
-	o := pl.outage()
-	if o == nil {
+	if !pl.env.PrimaryAbsent() {
 		return ""
 	}
 	b := &pl.input.batch
 	b.writesRound = InFlight // Env.LastWrite may have demanded more while there was a primary
-	for _, name := range o.Readers() {
+	for _, name := range pl.env.Readers() {
 		if b.sampledRun = 0; pl.hasOthersWrites(name) && pl.caughtUp(name, pl.runOf(name)) {
 			return name
 		}
@@ -58,7 +40,7 @@ func (pl *router) rerouteToStandby() bool {
 
 // txLacksPrimary reports whether rule 1 applies. If every read must see all writes, no standby can qualify.
 func (pl *router) txLacksPrimary() bool {
-	return pl.exchange.inStandbyTx() && pl.outage() != nil && !pl.env.ReadsAllWrites()
+	return pl.exchange.inStandbyTx() && pl.env.PrimaryAbsent() && !pl.env.ReadsAllWrites()
 }
 
 // queuedInTx reports whether the two rules have queued the batch.

@@ -5,7 +5,9 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
+	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -119,4 +121,30 @@ func (noImports) Import(path string) (*types.Package, error) {
 	p := types.NewPackage(path, path[strings.LastIndexByte(path, '/')+1:])
 	p.MarkComplete()
 	return p, nil
+}
+
+// TestNoOptionalEnv checks that the core never looks for further methods of its environment. A test environment without
+// them would run other code than the product.
+func TestNoOptionalEnv(t *testing.T) {
+	for _, name := range filesWith(t, `[eE]nv\.\(`) {
+		t.Errorf("%s has a type assertion on the environment; add the method to Env instead", name)
+	}
+}
+
+// filesWith returns the names of the package's source files that match the regular expression.
+func filesWith(t *testing.T, pattern string) (found []string) {
+	names, err := filepath.Glob("*.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range names {
+		text, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.HasSuffix(name, "_test.go") && regexp.MustCompile(pattern).Match(text) {
+			found = append(found, name)
+		}
+	}
+	return found
 }

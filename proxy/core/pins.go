@@ -121,9 +121,6 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 	if v.Effects&lb.EffectCustom != 0 {
 		own.noteCustom(s, v.Custom)
 	}
-	if v.Effects&lb.EffectDatabase != 0 {
-		own.env.CloseIdle(s.slot)
-	}
 }
 
 // scheduleStateQuery handles a statement that may change session state in ways that its text does not reveal.

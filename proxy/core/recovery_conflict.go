@@ -10,12 +10,6 @@ import (
 // is idle or has a savepoint. If it is too late to hide such a recovery conflict, the client's error has the standby's reason,
 // and the client's next attempt runs on the primary, because it would take as long as the first.
 
-// ConflictCounter is an optional part of an Env.
-type ConflictCounter interface {
-	// CountConflict is called when a recovery conflict on the named standby fails a client's statement or transaction.
-	CountConflict(standby string)
-}
-
 // isRecoveryConflict reports whether a standby's ErrorResponse is a recovery conflict. It ignores the message, which
 // depends on lc_messages.
 func isRecoveryConflict(code string, body []byte) bool {
@@ -28,13 +22,7 @@ func (x *exchange) noteConflict(s *server) {
 	if r := &x.txOnStandby; r.open && !r.mayWrite { // a transaction that may write can always move at the failed statement
 		x.env.NotePrimaryOnly(r.first)
 	}
-	x.countConflict(s)
-}
-
-func (x *exchange) countConflict(s *server) {
-	if counter, ok := x.env.(ConflictCounter); ok {
-		counter.CountConflict(s.backend)
-	}
+	x.env.CountConflict(s.backend)
 }
 
 // inspectConflict is called with each error from s. It handles the conflicts that standbyError does not see: those that
@@ -45,6 +33,6 @@ func (x *exchange) inspectConflict(s *server, code string, body []byte) {
 	case s.slot == Standby && isFatal(body):
 		s.conflict = new(standbyFailure(code, body))
 	case x.refusesWrites() && !s.writable:
-		x.countConflict(s)
+		x.env.CountConflict(s.backend)
 	}
 }

@@ -14,16 +14,6 @@ type Route struct {
 	Why  string
 }
 
-// ReadCounter is an optional part of an Env. It counts reads by their reasons.
-type ReadCounter interface {
-	// WhyPrimary returns the reason why Choose has returned the primary.
-	WhyPrimary() routing.Reason
-	// CountRead is called once for each read, when it is first sent to a server. example is the read, or the
-	// statement that took its transaction to the primary. preparation is routing.None if the reason depends on
-	// the configuration of pool.prepare.
-	CountRead(read, example *lb.Verdict, route, preparation routing.Reason)
-}
-
 // primaryCause explains why the reads of the current batch run on the primary, although a standby could run each of
 // them alone. Later batches of the same transaction or pipeline inherit it.
 type primaryCause struct {
@@ -105,11 +95,11 @@ func (pl *router) noteCause() {
 // whyNoStandby returns why no standby runs the queued messages, although they only read.
 func (pl *router) whyNoStandby() routing.Reason {
 	b, s := &pl.input.batch, pl.exchange.conn(Standby)
-	switch counter, ok := pl.env.(ReadCounter); {
+	switch {
 	case b.connectFailures > 0:
 		return routing.NoStandby
-	case b.primaryChosen && ok:
-		return counter.WhyPrimary()
+	case b.primaryChosen:
+		return pl.env.WhyPrimary()
 	case b.candidate != "" || b.readsOnPrimary:
 		return routing.RecentWrite
 	case pl.tooLarge():
@@ -125,10 +115,6 @@ func (pl *router) whyNoStandby() routing.Reason {
 // countReads counts the reads among the queued messages, which are about to be sent. prepared is true if they use
 // a statement that the core has prepared.
 func (pl *router) countReads(prepared bool) {
-	counter, ok := pl.env.(ReadCounter)
-	if !ok {
-		return
-	}
 	for i := range pl.input.queued {
 		m := &pl.input.queued[i]
 		if m.typ != pgwire.Query && m.typ != pgwire.Bind || m.counted {
@@ -153,7 +139,7 @@ func (pl *router) countReads(prepared bool) {
 			pl.noteNotRead(m, v)
 		}
 		if own != routing.None {
-			counter.CountRead(v, example, route, pl.preparation(m, v, prepared))
+			pl.env.CountRead(v, example, route, pl.preparation(m, v, prepared))
 		}
 	}
 }

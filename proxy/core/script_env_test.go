@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/postgres/signalsql"
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
@@ -47,6 +49,13 @@ type fakeEnv struct {
 	txBegan    time.Duration
 	events     []string
 
+	absent      bool // there is no primary
+	snapshots   bool // read-only REPEATABLE READ transactions start on the primary
+	emptyCustom bool // EmptyByDefault
+	vacating    bool
+	counts      bool // CountRead is an event
+	signals     bool // every process ID in a signal belongs to a session
+
 	untilWrite    bool
 	readsAlone    bool // DefaultsToReadCommitted
 	unopened      int  // transactions that ended unopened
@@ -83,6 +92,18 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 		e.constants = true
 	case "now":
 		e.now = time.Duration(number()) * time.Millisecond
+	case "absent":
+		e.absent = value == "on"
+	case "snapshots-on-primary":
+		e.snapshots = true
+	case "empty-custom":
+		e.emptyCustom = true
+	case "vacating":
+		e.vacating = value == "on"
+	case "counts":
+		e.counts = true
+	case "signals":
+		e.signals = true
 	case "confirms":
 		e.confirms = true
 	case "reading":
@@ -203,8 +224,41 @@ func (*fakeEnv) SettingsRead(sql []byte) ([]lb.SettingRead, bool) {
 	return lb.SettingsRead(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
 }
 
-func (e *fakeEnv) SchemaRound() uint64              { return e.roles }
-func (*fakeEnv) EmptyByDefault(string, string) bool { return false }
+func (e *fakeEnv) SchemaRound() uint64                { return e.roles }
+func (e *fakeEnv) EmptyByDefault(string, string) bool { return e.emptyCustom }
+
+func (e *fakeEnv) PrimaryAbsent() bool      { return e.absent }
+func (e *fakeEnv) BalancesSnapshots() bool  { return !e.snapshots || e.absent }
+func (*fakeEnv) WhyPrimary() routing.Reason { return routing.NoStandby }
+
+func (e *fakeEnv) Readers() (names []string) {
+	for _, r := range e.samples.Replayed {
+		names = append(names, r.Backend)
+	}
+	return names
+}
+
+func (e *fakeEnv) CountRead(read, _ *lb.Verdict, route, _ routing.Reason) {
+	if e.counts {
+		e.event("counts %s: %s", read.Summary, route.Meaning())
+	}
+}
+
+func (e *fakeEnv) CountConflict(standby string) { e.event("counts a conflict on %s", standby) }
+func (e *fakeEnv) StandbyDamaged(backend, message string) {
+	e.event("%s is damaged: %s", backend, message)
+}
+func (e *fakeEnv) PrimaryDamaged(message string) { e.event("the primary is damaged: %s", message) }
+func (e *fakeEnv) Vacate(sql []byte, _ [][]byte) { e.event("vacates for %s", sql) }
+func (e *fakeEnv) Vacating() bool                { return e.vacating }
+
+func (e *fakeEnv) FindSignalTarget(_ signalsql.Call, found func(*signalsql.Target, func())) {
+	if !e.signals {
+		found(nil, nil)
+		return
+	}
+	found(&signalsql.Target{}, func() { e.event("delivers the signal") })
+}
 
 func (e *fakeEnv) CheckReadOnly(sql []byte) ReadOnlyCheck {
 	switch {
@@ -234,7 +288,6 @@ func (e *fakeEnv) ParameterStatus(Slot, []byte, []byte, bool) {}
 func (e *fakeEnv) DenyOnStandby(sql []byte)                   { e.event("denies on standbys: %s", sql) }
 func (e *fakeEnv) CatalogReads() uint64                       { return e.readings }
 func (e *fakeEnv) CatalogChanged([]byte)                      { e.event("catalog changed") }
-func (e *fakeEnv) CloseIdle(Slot)                             { e.event("closes idle connections") }
 func (e *fakeEnv) NoteWrites(tables []lb.Tables)              { e.wrote(tables) }
 func (e *fakeEnv) NotePrimaryOnly(v *lb.Verdict)              { e.bound = v }
 func (e *fakeEnv) IsPrimaryOnly(v *lb.Verdict) bool           { return e.bound != nil }

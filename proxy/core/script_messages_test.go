@@ -59,6 +59,8 @@ func serverMessage(t testing.TB, line string) []byte {
 			return pgwire.AppendMessage(nil, 'E', []byte("SERROR\x00VERROR\x00C"+code+"\x00Mtext\x00R"+routine+"\x00\x00"))
 		}
 		return pgwire.AppendError(nil, "ERROR", rest, "text", "", "")
+	case "damage": // an error XX001 from the given source file
+		return pgwire.AppendMessage(nil, 'E', []byte("SERROR\x00VERROR\x00CXX001\x00Mtext\x00F"+rest+"\x00\x00"))
 	case "value": // a DataRow with one column
 		body := binary.BigEndian.AppendUint32([]byte{0, 1}, uint32(len(rest)))
 		return pgwire.AppendMessage(nil, pgwire.DataRow, append(body, rest...))

@@ -34,6 +34,7 @@ import (
 //	fail-queued          cancel a batch that waits for the end of a drain
 //	housekeeping         call AnswerHousekeeping
 //	overdue              call NoteOverdue
+//	reroute              call RerouteToStandby
 //	give-up              call StopWaiting
 //	shown [lacks|never]  answer the visibility check: success, one failure, or failure until the limit
 //	shutdown-checked [administrator]
@@ -52,7 +53,10 @@ import (
 //	    constants          pool.prepare covers simple queries
 //	    volatile           the only function that writes from now on
 //	    reading            the catalog is being read
-//	    now                the time of the TxClock, in milliseconds
+//	    absent             there is no primary (on or off)
+//	    vacating           a statement such as DROP DATABASE must wait (on or off)
+//	    counts             print the reads that are counted
+//	    now                the time for TxAge, in milliseconds
 //	version V            begin the session with this server_version
 //	initial-params       begin the session with TimeZone UTC and DateStyle ISO
 //	read-only            begin the session as read-only
@@ -203,6 +207,8 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 		p.take(nil)
 	case "overdue":
 		p.core.NoteOverdue()
+	case "reroute":
+		p.core.RerouteToStandby()
 	case "give-up":
 		p.core.StopWaiting()
 	case "drain":

@@ -177,7 +177,7 @@ type pendingResponse struct {
 	// rejects is true if the core sent a deliberately failing message, because the prepared statement st can
 	// no longer be used.
 	rejects bool
-	timed   bool // the message ends a read whose end the ReadTimer awaits
+	timed   bool // the message ends a read whose end the proxy awaits
 	// refused is set if the core sent a deliberately failing message in place of one that a read-only session
 	// may not run.
 	refused refusal

@@ -22,18 +22,6 @@ import (
 //     as an earlier tenant.
 //  4. A statement that the move must prepare again is parsed under the transaction's settings (rehearse).
 
-// Tenancy is an optional part of an Env. Without it, set_config, custom settings and current_setting need the primary.
-type Tenancy interface {
-	// Assignments and SettingsRead call the functions of package lb with the session's lexical settings.
-	Assignments(sql []byte) []lb.Assignment
-	SettingsRead(sql []byte) ([]lb.SettingRead, bool)
-	// SchemaRound returns the round of WAL position sampling that includes the last known change of the schema or of roles.
-	SchemaRound() uint64
-	// EmptyByDefault reports whether health checks find the custom setting undefined or empty on the primary and on every
-	// standby that may run a read. standby names the one that the session holds, or is "".
-	EmptyByDefault(name, standby string) bool
-}
-
 // setter describes one run of a setter.
 type setter struct {
 	custom  []string // names of the custom settings that it sets
@@ -55,7 +43,7 @@ type settingsInText struct {
 }
 
 // inText examines the query string of m, whose bytes are b and whose verdict is v.
-func inText(env Tenancy, m *message, v *lb.Verdict, b []byte) *settingsInText {
+func inText(env Classifier, m *message, v *lb.Verdict, b []byte) *settingsInText {
 	if m.st != nil && m.st.inText != nil {
 		return m.st.inText
 	}
@@ -77,15 +65,14 @@ func inText(env Tenancy, m *message, v *lb.Verdict, b []byte) *settingsInText {
 
 // classifySetter sets m.setter if m prepares or runs a setter. b holds the bytes of m, and its verdict v has Setter.
 func (c *Core) classifySetter(m *message, v *lb.Verdict, b []byte) {
-	env, ok := c.env.(Tenancy)
-	if !ok || m.typ == pgwire.Close {
+	if m.typ == pgwire.Close {
 		return
 	}
 	if v.Effects&lb.EffectSetConfig == 0 {
 		m.setter = &setter{custom: v.Custom, builtin: len(v.Custom) == 0}
 		return
 	}
-	switch t := inText(env, m, v, b); {
+	switch t := inText(c.env, m, v, b); {
 	case t.assignments == nil || m.st != nil && m.st.userTypes:
 	case m.typ == pgwire.Execute:
 		m.setter = t.bound
@@ -228,7 +215,7 @@ func (x *exchange) readCommitted() bool {
 	if r := &x.txOnStandby; r.mayWrite || r.snapshot || x.settings.pinned(pinIsolation) {
 		return r.mayWrite
 	}
-	if deferrer, ok := x.env.(TxDeferrer); ok && deferrer.DefaultsToReadCommitted() {
+	if x.env.DefaultsToReadCommitted() {
 		return true
 	}
 	return slices.ContainsFunc(x.replay.messages[x.replay.from:], func(m message) bool {
@@ -238,10 +225,9 @@ func (x *exchange) readCommitted() bool {
 
 // schemaRound returns the sampling round that a standby must have replayed to run the queued setter (rule 1).
 func (pl *router) schemaRound() uint64 {
-	env, ok := pl.env.(Tenancy)
 	for i := range pl.input.queued {
-		if m := &pl.input.queued[i]; ok && m.setter != nil && (m.statementVerdict().SetsPath || !pl.settings.allowedInStandbyTx(m)) {
-			return env.SchemaRound()
+		if m := &pl.input.queued[i]; m.setter != nil && (m.statementVerdict().SetsPath || !pl.settings.allowedInStandbyTx(m)) {
+			return pl.env.SchemaRound()
 		}
 	}
 	return 0

@@ -19,13 +19,6 @@ import (
 //     followed its Bind, because SQL could replace the portal with a cursor.
 //  4. A replay sends the client's own messages, because the rewritten ones may name a process of the lost server.
 
-// signaler is an optional part of an Env. Without it, the calls are sent unchanged.
-type signaler interface {
-	// FindSignalTarget looks for the session that call names. It calls found once, now or later, serialized with the calls
-	// into the core. target is nil if the call needs no change. deliver sends the signal without blocking, and may be nil.
-	FindSignalTarget(call signalsql.Call, found func(target *signalsql.Target, deliver func()))
-}
-
 // signalCall is one run of a statement that sends a signal.
 type signalCall struct {
 	call    signalsql.Call
@@ -87,8 +80,7 @@ func (run *signalCall) continuesWith(m *message, b []byte) bool {
 
 // beginSignal starts the search for the target of m. It returns nil unless m is the Query or Bind of a valid call.
 func (c *Core) beginSignal(m *message, b []byte) *signalCall {
-	env, ok := c.env.(signaler)
-	if !ok || !m.signals || m.typ != pgwire.Query && m.typ != pgwire.Bind {
+	if !m.signals || m.typ != pgwire.Query && m.typ != pgwire.Bind {
 		return nil
 	}
 	run, body := &signalCall{conn: c.exchange.conn(Primary).use}, b[pgwire.HeaderLen:]
@@ -98,10 +90,11 @@ func (c *Core) beginSignal(m *message, b []byte) *signalCall {
 		run.portal, sql = string(sql), m.st.sqlText()
 		parameter = func(n int) string { return boundInteger(body, m.st.declaredTypes(), n) }
 	}
+	var ok bool
 	if run.call, ok = signalsql.Parse(string(lb.WithoutComments(sql)), parameter); !ok {
 		return nil
 	}
-	env.FindSignalTarget(run.call, func(target *signalsql.Target, deliver func()) {
+	c.env.FindSignalTarget(run.call, func(target *signalsql.Target, deliver func()) {
 		run.stage, run.target, run.deliver = signalFound, target, deliver
 	})
 	return run

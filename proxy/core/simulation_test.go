@@ -286,6 +286,7 @@ func (s *simulation) primaryLeaves() {
 		return
 	}
 	s.draining = !s.draining
+	s.env.absent = s.draining && s.faults
 	s.note("draining %t", s.draining)
 	s.core.SetDraining(s.draining)
 	s.collect()

@@ -22,7 +22,7 @@ type standbyTransaction struct {
 	usesTime   bool        // a query depends on the current time, such as now(), which is fixed at BEGIN
 	first      *lb.Verdict // classification of the transaction's first query, which identifies it on a retry
 
-	// clocked is true if the TxClock has started with the timer of transaction_timeout (tx_timeout.go).
+	// clocked is true if Env.StartTxClock was called with the timer of transaction_timeout (tx_timeout.go).
 	clocked bool
 
 	failed   bool // the client knows that the transaction has failed

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// timingEnv is a fakeEnv with a ReadTimer, which records its calls.
+// timingEnv is a fakeEnv that records the calls that time a read.
 type timingEnv struct {
 	*fakeEnv
 	asSent bool

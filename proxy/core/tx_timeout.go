@@ -23,36 +23,20 @@ import (
 // minLateAge is the time by which rule 3 may extend a transaction's timeout.
 const minLateAge = 100 * time.Millisecond
 
-// TxClock is an optional part of an Env. Without it, the timer of transaction_timeout starts again when a transaction moves.
-type TxClock interface {
-	// StartTxClock is called when a transaction that may move has begun. It is never called before the client's BEGIN
-	// has completed, so TxAge does not exceed the time that a server would have counted.
-	StartTxClock()
-	// TxAge returns the time since the last call of StartTxClock.
-	TxAge() time.Duration
-}
-
 // noteTxTimer follows the start of the timer through a statement that the standby has completed.
 func (x *exchange) noteTxTimer(v *lb.Verdict) {
 	switch {
 	case v.SetsTxTimeout, v.Effects&lb.EffectResetAll != 0, v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd:
 		x.txOnStandby.clocked = false
 	case v.Effects&lb.EffectChain != 0, v.Effects&lb.EffectBegin != 0 && x.server[Standby].tx == pgwire.TxIdle:
-		x.startTxClock()
+		x.env.StartTxClock()
 		x.txOnStandby.clocked = true
-	}
-}
-
-// startTxClock records that the client's transaction has begun by now.
-func (x *exchange) startTxClock() {
-	if clock, ok := x.env.(TxClock); ok {
-		clock.StartTxClock()
 	}
 }
 
 // shortenTimerBeforeResult applies rule 3 to the transaction r, whose answered statements the primary has been sent.
 func (x *exchange) shortenTimerBeforeResult(r *standbyTransaction) {
-	if clock, ok := x.env.(TxClock); !ok || !r.clocked || clock.TxAge() < minLateAge || r.suspended { // a Query would drop the unnamed portal
+	if !r.clocked || x.env.TxAge() < minLateAge || r.suspended { // a Query would drop the unnamed portal
 		return
 	}
 	next := slices.Concat(x.replay.messages[x.replay.done:], x.input.queued)
@@ -77,13 +61,12 @@ func takesSnapshot(m message) bool {
 // shortenTxTimer returns the statement of rule 2 for the transaction r, followed by a semicolon, or "" if none is needed.
 // The statement stops the timer, starts it with the remaining time, and restores the value that SHOW returns.
 func (x *exchange) shortenTxTimer(r *standbyTransaction) string {
-	clock, ok := x.env.(TxClock)
-	if !ok || !r.clocked || x.settings.serverMajor() < 17 {
+	if !r.clocked || x.settings.serverMajor() < 17 {
 		return ""
 	}
 	const set = "pg_catalog.set_config('transaction_timeout', "
 	return fmt.Sprintf("SELECT "+set+"'0', true), "+
 		set+"greatest(pg_catalog.date_part('epoch', v::interval) * 1000 - %d, 1)::integer::pg_catalog.text, true), "+
 		set+"v, true) FROM pg_catalog.current_setting('transaction_timeout') AS v WHERE v <> '0'; ",
-		clock.TxAge().Milliseconds())
+		x.env.TxAge().Milliseconds())
 }

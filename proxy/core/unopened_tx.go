@@ -23,14 +23,6 @@ import (
 //  6. A read that a schema change has turned into a write would commit. So the transaction is also opened if the schema
 //     changes while the read waits for the primary, or if a standby has refused the read.
 
-// TxDeferrer is an optional extension of TxBalancer. Without it, the first read opens a transaction.
-type TxDeferrer interface {
-	// DefaultsToReadCommitted reports whether the session's statements outside a transaction are READ COMMITTED.
-	DefaultsToReadCommitted() bool
-	// TxEndedUnopened is called when a transaction has ended that no server has seen.
-	TxEndedUnopened()
-}
-
 // unopenedTx is a transaction of the client that no server has.
 type unopenedTx struct {
 	state       unopenedState
@@ -118,14 +110,13 @@ func (x *exchange) beginUnopened(m *message, base []byte, whole bool, rest []mes
 	if len(x.replay.messages) > 0 || len(sql) > maxUnopenedSQL {
 		return false
 	}
-	deferrer, ok := x.env.(TxDeferrer)
 	u := &x.writableCold().unopened
-	*u = unopenedTx{readsAlone: ok && deferrer.DefaultsToReadCommitted(), begin: m.verdict, sql: append(u.sql[:0], sql...), savepoints: u.savepoints[:0]}
+	*u = unopenedTx{readsAlone: x.env.DefaultsToReadCommitted(), begin: m.verdict, sql: append(u.sql[:0], sql...), savepoints: u.savepoints[:0]}
 	if _, alone := x.runsAlone(rest); !whole && !alone {
 		return false
 	}
 	u.state = unopenedIdle
-	x.startTxClock()
+	x.env.StartTxClock()
 	return true
 }
 
@@ -193,11 +184,9 @@ func (x *exchange) endUnopened() {
 	u.state, u.answeredLast = unopenedNone, true
 	x.statements.forgetPortals()
 	if u.usedStandby {
-		x.noteLeftStandby(false)
+		x.env.TxLeftStandby(false)
 	}
-	if deferrer, ok := x.env.(TxDeferrer); ok {
-		deferrer.TxEndedUnopened()
-	}
+	x.env.TxEndedUnopened()
 }
 
 // isIndependentRead reports whether a statement is proven to do the same inside and outside a READ COMMITTED

@@ -22,15 +22,6 @@ import (
 //  5. The client's messages wait until the primary has repeated the transaction's BEGIN. If that failed, a write
 //     would commit on its own.
 
-// TxBalancer is an optional part of an Env. Without it, transactions that may write run on the primary.
-type TxBalancer interface {
-	// BalancesTx reports whether the transaction that begins now may read before it begins on the primary. namesLevel
-	// is true if its BEGIN asks for READ COMMITTED, so that the session's default isolation level does not matter.
-	BalancesTx(namesLevel bool) bool
-	// TxLeftStandby is called when such a transaction has ended on its standby, or moves to the primary.
-	TxLeftStandby(moved bool)
-}
-
 // plainBegin returns the command tag of a statement that begins a transaction with no mode other than READ
 // COMMITTED, or "" for any other statement. It accepts only valid syntax, because no server checks a BEGIN before
 // the core answers it.
@@ -72,8 +63,7 @@ func (pl *router) beginsBalancedTx(m *message) bool {
 
 // mayBalanceTx reports whether nothing is in progress and the configuration lets a transaction start on a standby.
 func (x *exchange) mayBalanceTx(namesLevel bool) bool {
-	balancer, ok := x.env.(TxBalancer)
-	return ok && balancer.BalancesTx(namesLevel) && x.busy() == None && !x.replay.pending && !x.txOnStandby.open && x.status() == pgwire.TxIdle &&
+	return x.env.BalancesTx(namesLevel) && x.busy() == None && !x.replay.pending && !x.txOnStandby.open && x.status() == pgwire.TxIdle &&
 		!x.server[Primary].unsynced
 }
 
@@ -166,7 +156,7 @@ func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int) {
 	// The replay buffer does not hold these two queries, so it could not repeat the move on another connection.
 	x.replay.incomplete = x.replay.incomplete || r.answered || r.failed
 	if r.mayWrite && (!r.deferred || r.parked || r.readOnStandby) {
-		x.noteLeftStandby(true)
+		x.env.TxLeftStandby(true)
 	}
 }
 
@@ -182,14 +172,7 @@ func (x *exchange) endBalancedBatch(tx byte) {
 	r := &x.txOnStandby
 	r.answered = r.answered || r.failed
 	if tx == pgwire.TxIdle {
-		x.noteLeftStandby(false)
-	}
-}
-
-// noteLeftStandby reports that a transaction that may write has ended on its standby, or moves to the primary.
-func (x *exchange) noteLeftStandby(moved bool) {
-	if balancer, ok := x.env.(TxBalancer); ok {
-		balancer.TxLeftStandby(moved)
+		x.env.TxLeftStandby(false)
 	}
 }
 

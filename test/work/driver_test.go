@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
@@ -200,3 +202,28 @@ func (*env) Completed(core.Slot, []byte)                    {}
 func (*env) Failed(core.Slot, bool)                         {}
 func (*env) Routed(core.Slot)                               {}
 func (*env) Answered(core.Slot)                             {}
+func (*env) PrimaryAbsent() bool                            { return false }
+func (*env) BalancesSnapshots() bool                        { return true }
+func (*env) BalancesTx(bool) bool                           { return false }
+func (*env) DefaultsToReadCommitted() bool                  { return false }
+func (*env) StartTxClock()                                  {}
+func (*env) TxAge() time.Duration                           { return 0 }
+func (*env) SchemaRound() uint64                            { return 0 }
+func (*env) EmptyByDefault(string, string) bool             { return false }
+func (*env) ReadsFollowWrites() bool                        { return false }
+func (*env) ReplacesConstants() bool                        { return false }
+func (*env) Vacate([]byte, [][]byte)                        {}
+func (*env) Vacating() bool                                 { return false }
+func (*env) WhyPrimary() routing.Reason                     { return routing.NoStandby }
+
+func (*env) CountRead(_, _ *lb.Verdict, _, _ routing.Reason) {}
+
+func (*env) Assignments(sql []byte) []lb.Assignment { return lb.Assignments(sql, lexSettings) }
+
+func (*env) SettingsRead(sql []byte) ([]lb.SettingRead, bool) {
+	return lb.SettingsRead(sql, lexSettings)
+}
+
+func (*env) PrepareTerms() (core.PrepareMode, core.PrepareTerms) {
+	return core.PrepareOff, core.PrepareTerms{}
+}
