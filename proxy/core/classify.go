@@ -22,10 +22,11 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 		if !ok {
 			break
 		}
-		name, _, ok := pgwire.CString(rest)
+		name, fields, ok := pgwire.CString(rest)
 		if !ok {
 			break
 		}
+		m.wellFormed, m.namesPortal = bindsNothing(fields), len(portal) > 0
 		name = significant(name)
 		m.st = n.lookup(name)
 		n.reclassify(m.st)
@@ -35,12 +36,13 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 		if len(body) < 2 {
 			break
 		}
-		name, _, ok := pgwire.CString(body[1:])
+		name, rest, ok := pgwire.CString(body[1:])
 		if !ok {
 			break
 		}
+		m.wellFormed = (body[0] == 'S' || body[0] == 'P') && len(rest) == 0 && n.settings.isText(name)
 		if body[0] != 'S' {
-			m.portal = n.ofPortal(name)
+			m.portal, m.namesPortal = n.ofPortal(name), len(name) > 0 && typ == pgwire.Describe
 			break
 		}
 		m.stmt, name = true, significant(name)
@@ -54,11 +56,14 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 	case pgwire.Execute:
 		if portal, limit, ok := pgwire.CString(body); ok {
 			m.st, m.keepsPortal = n.ofPortal(portal), string(limit) != "\x00\x00\x00\x00"
+			m.wellFormed, m.namesPortal = len(limit) == 4, len(portal) > 0
 			n.reclassify(m.st)
 			if m.st != nil {
 				m.verdict = n.withExecuted(m.st.executed())
 			}
 		}
+	case pgwire.Sync, pgwire.Flush:
+		m.wellFormed = len(body) == 0
 	}
 	return m
 }
@@ -86,8 +91,9 @@ var unsafeVerdict = &lb.Verdict{Statements: 2, Effects: lb.EffectMayChangeState 
 
 func (n *statements) classifyQuery(m *message, body []byte) {
 	m.verdict = unsafeVerdict
-	if sql, _, whole := pgwire.CString(body); whole {
+	if sql, rest, whole := pgwire.CString(body); whole {
 		m.verdict = n.withExecuted(n.env.Classify(sql))
+		m.wellFormed = len(rest) == 0 && n.settings.isSQLText(m.verdict, sql)
 		m.lastValue = n.store != nil && isLastvalQuery(m.verdict)
 		if m.verdict.WaitsForLSN {
 			if own := waitOnPrimary(n.env, sql); own != nil {
@@ -110,6 +116,7 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 	st := n.newStatement(name, idle)
 	if sql, types, whole := pgwire.CString(rest); whole {
 		st.verdict, st.schema = n.env.Classify(sql), n.schema
+		m.wellFormed = isList(types, 4) && n.settings.isSQLText(st.verdict, b[pgwire.HeaderLen:len(b)-len(types)])
 		st.userTypes = hasUserType(types)
 		st.lastValue = n.store != nil && isLastvalQuery(st.verdict)
 		if _, size, _, _ := pgwire.Header(b); size == len(b) {

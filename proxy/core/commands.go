@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgerrcode"
-
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
 )
@@ -24,10 +22,10 @@ import (
 
 // command is one statement of such a batch.
 type command struct {
+	result
 	verdict *lb.Verdict
 	sql     []byte
-	tag     string // "" for an empty query
-	sets    bool   // it is a SET or RESET that may change a setting, or be rejected
+	sets    bool // it is a SET or RESET that may change a setting, or be rejected
 }
 
 const (
@@ -110,24 +108,28 @@ func (x *exchange) answerCommands(messages []message, base, refusal []byte) bool
 	if !ok {
 		return false
 	}
-	var answer []byte
 	if defers {
 		x.readOnlySession.set = x.readOnlySession.on
-		answer = pgwire.AppendNotice(nil, "WARNING", errorField(refusal, 'C'), errorField(refusal, 'M'),
-			"The change will be made before the next statement. If the server rejects it, the session ends.", "")
+		x.warnOf(refusal, "The change will be made before the next statement. If the server rejects it, the session ends.")
 	}
-	for i := range messages {
-		m := &messages[i]
-		answer = x.confirmControl(answer, m)
-		for m.runs() && len(commands) > 0 {
-			answer, commands = x.completeCommand(answer, commands[0]), commands[1:]
-			if m.typ == pgwire.Execute {
-				break
-			}
+	results := make([]result, len(commands))
+	for i := range commands {
+		results[i] = commands[i].result
+	}
+	if messages[0].typ == pgwire.Query {
+		x.respond(messages, results...)
+		x.completeCommands(commands)
+	} else {
+		for i := range commands { // a command drops the statements of earlier messages, but not those of later ones
+			n := statementLen(messages)
+			x.respond(messages[:n], results[i])
+			x.completeCommands(commands[i : i+1])
+			messages = messages[n:]
 		}
+		x.respond(messages)
 	}
 	x.statements.forgetPortals()
-	x.toClient(None, append(answer, reports...))
+	x.toClient(None, reports)
 	x.sendReady()
 	return true
 }
@@ -139,13 +141,13 @@ func (x *exchange) commandsIn(messages []message, base []byte) (commands []comma
 	if len(messages) == 0 || unrestorable || confirming || x.settings.pinned(pinLock) {
 		return nil, false
 	}
-	if m := &messages[0]; m.typ != pgwire.Query {
+	if messages[0].typ != pgwire.Query {
 		commands, ok = executedCommands(messages)
-	} else if len(messages) == 1 && m.received == m.n && base != nil {
+	} else if m := loneStatement(messages); m != nil && base != nil {
 		commands, ok = x.statements.splitCommands(m.verdict, m.sqlText(base))
 	}
 	for i := range commands {
-		ok = ok && x.recognize(commands, i) && (commands[i].tag != unlockTag || messages[0].typ == pgwire.Query)
+		ok = ok && x.fillCommand(commands, i) && (commands[i].tag != unlockTag || messages[0].typ == pgwire.Query)
 	}
 	return commands, ok
 }
@@ -163,36 +165,25 @@ func (n *statements) splitCommands(v *lb.Verdict, sql []byte) (commands []comman
 	return commands, len(commands) == v.Statements // a semicolon between quotes makes too many pieces
 }
 
-// executedCommands returns the statements of a whole batch in the extended protocol. ok is false if a message could fail.
+// executedCommands returns the statements that a batch in the extended protocol runs. ok is false unless the whole batch
+// follows the rules of recognize.go.
 func executedCommands(messages []message) (commands []command, ok bool) {
-	var bound *statement
-	for i := range messages {
-		m := &messages[i]
-		switch {
-		case m.endsBatch():
-			return commands, m.typ == pgwire.Sync && i == len(messages)-1 && !m.replacesFlush && bound == nil
-		case m.received < m.n, m.typ == pgwire.Parse && (m.st == nil || m.name != "" && m.prev != nil):
+	for !endsAfter(messages, 0) {
+		n := statementLen(messages)
+		if n == 0 || messages[n-1].typ != pgwire.Execute {
 			return nil, false
-		case m.typ == pgwire.Flush, m.typ == pgwire.Close && bound == nil:
-		case m.typ == pgwire.Describe && !m.stmt && m.portal == bound && bound != nil:
-		case m.st.sqlText() == nil, bound != nil && (m.st != bound || m.typ == pgwire.Close):
-			return nil, false
-		case m.typ != pgwire.Execute:
-			bound = m.st
-		case bound == nil:
-			return nil, false
-		default:
-			commands, bound = append(commands, command{verdict: bound.verdict, sql: bound.sqlText()}), nil
 		}
+		st := messages[n-1].st
+		commands, messages = append(commands, command{verdict: st.verdict, sql: st.sqlText()}), messages[n:]
 	}
-	return nil, false
+	return commands, true
 }
 
-// recognize fills in statement i of a batch, and reports whether it is a command.
-func (x *exchange) recognize(batch []command, i int) bool {
+// fillCommand fills in statement i of a batch, and reports whether it is a command.
+func (x *exchange) fillCommand(batch []command, i int) bool {
 	const settingOnly = lb.EffectSet | lb.EffectToDefault | lb.EffectMeaning | lb.EffectCustom | lb.EffectTemp
 	c, alone := &batch[i], len(batch) == 1
-	v, summary := c.verdict, strings.TrimRight(c.verdict.Summary, ";")
+	v, summary := c.verdict, bareSummary(c.verdict)
 	switch {
 	case v.Statements != 1:
 		return v.Statements == 0 && v.Read
@@ -206,7 +197,7 @@ func (x *exchange) recognize(batch []command, i int) bool {
 		c.sets = mayHaveRole || !slices.Contains(roleResets, summary)
 		return v.Effects&^settingOnly == 0 && (!x.readOnlySession.on || v.SurelyReadOnly())
 	case v.Effects&lb.EffectEnd != 0:
-		c.tag = "ROLLBACK"
+		c.tag, c.noTx = "ROLLBACK", !x.input.batch.endsLostTx
 		return i == 0 && v.ValidControl && (v.Rollback || x.input.batch.endsLostTx)
 	case v.Effects == lb.EffectDeallocate && v.Name != "":
 		c.tag = "DEALLOCATE"
@@ -216,25 +207,14 @@ func (x *exchange) recognize(batch []command, i int) bool {
 	return c.tag != "" && (c.tag != discardAllTag || alone)
 }
 
-// completeCommand carries out the part of a command that does not concern settings, and appends its response.
-func (x *exchange) completeCommand(answer []byte, c command) []byte {
-	if c.verdict.Effects&(lb.EffectDeallocate|lb.EffectDiscardAll) != 0 {
-		x.statements.drop(c.verdict.Name)
-	}
-	switch c.tag {
-	case "":
-		return pgwire.AppendEmpty(answer, pgwire.EmptyQueryResponse)
-	case discardAllTag, discardSequences:
-		x.sequences.discardLater(x.server[Primary])
-	case unlockTag:
-		// The result has one column of type void (OID 2278), whose text is empty.
-		const column = "pg_advisory_unlock_all\x00" + "\x00\x00\x00\x00\x00\x00" + "\x00\x00\x08\xe6\x00\x04" + "\xff\xff\xff\xff\x00\x00"
-		answer = pgwire.AppendMessage(answer, pgwire.RowDescription, []byte("\x00\x01"+column))
-		answer = pgwire.AppendMessage(answer, pgwire.DataRow, []byte{0, 1, 0, 0, 0, 0})
-	case "ROLLBACK":
-		if !x.input.batch.endsLostTx {
-			answer = pgwire.AppendNotice(answer, "WARNING", pgerrcode.NoActiveSQLTransaction, "there is no transaction in progress", "", "")
+// completeCommands carries out the part of the commands that does not concern settings.
+func (x *exchange) completeCommands(commands []command) {
+	for _, c := range commands {
+		if c.verdict.Effects&(lb.EffectDeallocate|lb.EffectDiscardAll) != 0 {
+			x.statements.drop(c.verdict.Name)
+		}
+		if c.tag == discardAllTag || c.tag == discardSequences {
+			x.sequences.discardLater(x.server[Primary])
 		}
 	}
-	return pgwire.AppendCommandComplete(answer, c.tag)
 }

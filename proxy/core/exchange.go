@@ -168,13 +168,5 @@ func (x *exchange) status() byte {
 	return x.cold.unopened.status()
 }
 
-// sendReady sends the client a ReadyForQuery, to end a response that the core generated.
-func (x *exchange) sendReady() {
-	x.cold.unopened.abortRead()
-	x.judgeSuspect(true)
-	x.endFailedBatch()
-	x.toClient(None, pgwire.AppendReadyForQuery(make([]byte, 0, 8), x.status()))
-}
-
 // pooled reports whether the session is in transaction mode.
 func (x *exchange) pooled() bool { return x.statements.hasStore() }

@@ -29,26 +29,6 @@ func (x *exchange) failBatch(raw []byte) {
 	}
 }
 
-// loneBegin returns the verdict on BEGIN if the messages are a whole batch that runs only this statement, and nil otherwise.
-func loneBegin(messages []message) (begin *lb.Verdict) {
-	for i := range messages {
-		m := &messages[i]
-		v := m.statementVerdict()
-		begins := v != nil && v.Statements == 1 && v.Effects&lb.EffectBegin != 0
-		duplicate := m.typ == pgwire.Parse && m.name != "" && m.prev != nil
-		switch {
-		case m.endsBatch() != (i == len(messages)-1), m.replacesFlush, duplicate:
-			return nil
-		case m.typ == pgwire.Sync, m.typ == pgwire.Flush, m.typ == pgwire.Close, m.typ == pgwire.Describe && !m.stmt:
-		case !begins, begin != nil:
-			return nil
-		case m.runs():
-			begin = v
-		}
-	}
-	return begin
-}
-
 // untouched reports whether the client has no response to any message in the buffer.
 func (l *replayBuffer) untouched() bool {
 	return len(l.answered()) == 0 && !l.forwarded.any() && !l.resultSent
@@ -73,13 +53,12 @@ func (x *exchange) failAfterBegin(messages []message, raw []byte) bool {
 		return false
 	}
 	tag := "BEGIN"
-	if strings.HasPrefix(v.Summary, "start") {
+	if strings.HasPrefix(bareSummary(v), "start") {
 		tag = "START TRANSACTION"
 	}
-	x.toClient(None, pgwire.AppendNotice(nil, "WARNING", errorField(raw, 'C'), errorField(raw, 'M'),
-		"The transaction has not begun on a server. Its next statement will fail with this error.", ""))
-	x.answerControl(messages, tag)
-	x.toClient(None, pgwire.AppendReadyForQuery(nil, pgwire.TxInTransaction))
+	x.warnOf(raw, "The transaction has not begun on a server. Its next statement will fail with this error.")
+	x.respond(messages, result{tag: tag})
+	x.sendStatus(pgwire.TxInTransaction)
 	x.failIdleTx(raw)
 	return true
 }

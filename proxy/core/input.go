@@ -43,6 +43,8 @@ type message struct {
 	signals       bool   // the statement has lb.Verdict.Signals
 	searched      bool   // the search for the target of that signal has begun
 	vacates       bool   // Member.Vacate has yet to be called for the message
+	wellFormed    bool   // the message has a valid format and valid text, and binds no parameters (recognize.go)
+	namesPortal   bool   // the Bind, Describe or Execute refers to a named portal
 }
 
 // usesClock reports whether the result of the message may depend on the server's clock.

@@ -191,7 +191,7 @@ func (c *Core) flushListens() {
 		l.deferredStatus = 0
 		c.sendNotifications()
 		l.ready(ready != pgwire.TxIdle)
-		c.exchange.toClient(None, pgwire.AppendReadyForQuery(nil, ready))
+		c.exchange.sendStatus(ready)
 	}
 	if l.deferredStatus != 0 || c.exchange.busy() != None {
 		return

@@ -109,7 +109,7 @@ func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
 			status = pgwire.TxFailed
 		}
 		if !b.open {
-			x.toClient(None, pgwire.AppendReadyForQuery(nil, status))
+			x.sendStatus(status)
 		}
 		if !b.failed {
 			break

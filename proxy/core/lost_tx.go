@@ -49,18 +49,18 @@ func (l *lostTx) refuse(raw []byte) []byte {
 	return raw
 }
 
-// end returns the response to a statement that PostgreSQL accepts in a failed transaction, such as COMMIT or
-// ROLLBACK. ok is false if the response is an error. ROLLBACK TO and AND CHAIN fail, because the savepoints
+// end runs a statement that PostgreSQL accepts in a failed transaction, such as COMMIT or ROLLBACK. It returns the
+// ErrorResponse, or nil if the statement succeeds. ROLLBACK TO and AND CHAIN fail, because the savepoints
 // and the server are gone. COMMIT fails if the client does not yet know that the transaction was lost.
-func (l *lostTx) end(v *lb.Verdict) (answer []byte, ok bool) {
+func (l *lostTx) end(v *lb.Verdict) (failure []byte) {
 	if v.Effects&lb.EffectEnd == 0 || v.Effects&lb.EffectChain != 0 {
-		return l.refuse(proxyError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again")), false
+		return l.refuse(proxyError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again"))
 	}
 	l.state = lostTxNone
-	if raw := l.refuse(nil); raw != nil && !v.Rollback {
-		return raw, false
+	if raw := l.refuse(nil); !v.Rollback {
+		return raw
 	}
-	return pgwire.AppendCommandComplete(nil, "ROLLBACK"), true
+	return nil
 }
 
 // answerLostTx responds to a client message in place of a server. It returns false if the message must be
@@ -95,43 +95,39 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	if st := cmp.Or(m.st, m.portal); st != nil {
 		v = st.verdict
 	}
-	answer, ok := []byte(nil), true
+	var failure []byte
 	switch {
 	case typ == pgwire.Sync:
 		x.sendReady()
 		return true
 	case typ == pgwire.Flush:
 		return true
-	case typ == pgwire.Close:
-		answer = pgwire.AppendEmpty(nil, pgwire.CloseComplete)
 	case typ == pgwire.Query && v.Statements > 1 && l.endsWith(x.statements.firstOfSeveral(b)):
 		x.statements.cancel(m.changeSeq)
 		l.set(txOutside, nil)
 		x.input.batch.endsLostTx = true
 		return false
-	case v == nil || !runsInFailedTx(v) || typ == pgwire.Parse && m.prev != nil && m.name != "":
-		answer, ok = l.refuse(abortedError()), false
-	case typ == pgwire.Parse:
-		answer = pgwire.AppendEmpty(nil, pgwire.ParseComplete)
-	case typ == pgwire.Bind:
-		answer = pgwire.AppendEmpty(nil, pgwire.BindComplete)
-	case typ == pgwire.Describe:
-		answer = describeTxCommand(nil, m.stmt)
-	default:
-		if answer, ok = l.end(v); ok && typ == pgwire.Execute {
+	case typ != pgwire.Close && (v == nil || !runsInFailedTx(v) || typ == pgwire.Parse && m.prev != nil && m.name != ""):
+		failure = l.refuse(abortedError())
+	case !m.wellFormed || typ == pgwire.Bind && m.st.declaresTypes():
+		failure = l.refuse(proxyError(pgerrcode.ProtocolViolation, "the message has an invalid format or the wrong number of parameters"))
+	case m.runs():
+		if failure = l.end(v); failure == nil && typ == pgwire.Execute {
 			l.state = lostTxEnded
 		}
 	}
-	if !ok {
-		x.beginFailure(answer, true)
+	if failure != nil {
+		x.beginFailure(failure, true)
 		x.missBytes(&m, b)
 	}
 	if x.commitsMissedChange(&m, b) || x.endIfChanged() {
 		return true
 	}
-	x.toClient(None, answer)
+	x.toClient(None, failure)
 	switch {
-	case ok || typ == pgwire.Query:
+	case failure == nil:
+		x.respond([]message{m}, result{tag: "ROLLBACK"})
+	case typ == pgwire.Query:
 		x.statements.confirm(m.changeSeq)
 	case m.name == "": // a failed Parse still drops the old unnamed statement
 		x.statements.confirmDropped(m.changeSeq)
@@ -141,7 +137,7 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	if typ == pgwire.Query || typ == pgwire.FunctionCall {
 		x.sendReady()
 	} else {
-		x.input.skipsToSync = !ok
+		x.input.skipsToSync = failure != nil
 	}
 	return true
 }
@@ -150,12 +146,6 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 func abortedError() []byte {
 	return pgwire.AppendError(nil, pgwire.SeverityError, pgerrcode.InFailedSQLTransaction,
 		"current transaction is aborted, commands ignored until end of transaction block", "", "")
-}
-
-// runsInFailedTx reports whether PostgreSQL accepts the statement in a failed transaction.
-func runsInFailedTx(v *lb.Verdict) bool {
-	return v.Statements == 1 && (v.Effects&lb.EffectEnd != 0 ||
-		v.Effects&lb.EffectSavepoint != 0 && (v.Savepoint == lb.SavepointRollback || v.Savepoint == lb.NoSavepoint))
 }
 
 // endsWith reports whether a statement ends the lost transaction without an error. v may be nil.
@@ -182,13 +172,4 @@ func (n *statements) firstOfSeveral(b []byte) *lb.Verdict {
 		return v
 	}
 	return nil
-}
-
-// describeTxCommand appends the response to a Describe of a statement or portal that has no parameters and
-// returns no rows.
-func describeTxCommand(out []byte, statement bool) []byte {
-	if statement {
-		out = pgwire.AppendMessage(out, pgwire.ParameterDescription, []byte{0, 0})
-	}
-	return pgwire.AppendEmpty(out, pgwire.NoData)
 }

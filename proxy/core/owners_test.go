@@ -131,6 +131,13 @@ func TestNoOptionalEnv(t *testing.T) {
 	}
 }
 
+// TestOneResponder checks that only one file generates ReadyForQuery and CommandComplete.
+func TestOneResponder(t *testing.T) {
+	if got := filesWith(t, `AppendReadyForQuery|AppendCommandComplete`); !slices.Equal(got, []string{"respond.go"}) {
+		t.Errorf("the responses are generated in %q, want only respond.go", got)
+	}
+}
+
 // filesWith returns the names of the package's source files that match the regular expression.
 func filesWith(t *testing.T, pattern string) (found []string) {
 	names, err := filepath.Glob("*.go")

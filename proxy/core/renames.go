@@ -32,7 +32,7 @@ func (n *statements) isRenaming() bool { return n.renaming != notRenaming }
 func (c *Core) awaitsRenames() bool {
 	if c.statements.renaming == renamingUnflushed {
 		c.statements.renaming = renamingFlushed
-		c.input.queue(message{typ: pgwire.Flush, off: c.input.queuedLen, replacement: pgwire.AppendFlush(nil)})
+		c.input.queue(message{typ: pgwire.Flush, wellFormed: true, off: c.input.queuedLen, replacement: pgwire.AppendFlush(nil)})
 		c.router.addToBatch(&c.input.queued[len(c.input.queued)-1])
 		return true
 	}

@@ -11,8 +11,8 @@ import (
 )
 
 // clientMessage encodes one script line as a client message. The forms are: Q sql | P name sql | B portal
-// name | D S|P name | E portal rows | C S|P name | S | H | F | d data | c | f | X. A "-" stands for an empty
-// name.
+// name | D S|P name | E portal rows | C S|P name | S | H | F | d data | c | f | X | raw type body. A "-"
+// stands for an empty name.
 func clientMessage(t testing.TB, line string) []byte {
 	word, rest, _ := strings.Cut(line, " ")
 	first, second, _ := strings.Cut(rest, " ")
@@ -33,6 +33,12 @@ func clientMessage(t testing.TB, line string) []byte {
 	case "E":
 		body := append([]byte(name(first)), 0, 0, 0, 0, 0)
 		return pgwire.AppendMessage(nil, pgwire.Execute, body)
+	case "raw": // the type, and the body with Go's escapes
+		body, err := strconv.Unquote(`"` + second + `"`)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return pgwire.AppendMessage(nil, first[0], []byte(body))
 	case "F":
 		return pgwire.AppendMessage(nil, pgwire.FunctionCall, make([]byte, 10))
 	case "d", "f":

@@ -12,7 +12,7 @@ import (
 // With balance.transactions: until_write, a transaction is unopened until a statement needs it on a server. In READ
 // COMMITTED each statement takes its own snapshot, so a read returns the same rows without a transaction:
 //
-//  1. The core answers BEGIN, COMMIT, ROLLBACK and savepoint commands that cannot fail (tx_control.go).
+//  1. The core answers BEGIN, COMMIT, ROLLBACK and savepoint commands that cannot fail (recognize.go).
 //  2. A batch that meets runsAlone is routed, prepared and retried like a read outside a transaction. Only the
 //     status in its ReadyForQuery differs. The next batch waits for that message.
 //  3. If such a batch ends with an error from any source, the transaction has failed.
@@ -84,7 +84,7 @@ func (x *exchange) activeWithoutServer() bool {
 // it has done so. It does so only if the BEGIN ends the batch, or is followed only by reads that need no transaction
 // on a server. base is the client input that starts with the queued messages.
 func (c *Core) deferBegin(base []byte) bool {
-	n := controlLen(c.input.queued, base)
+	n := statementLen(c.input.queued)
 	if n == 0 || !c.input.queued[n-1].beginsBalanced || c.input.batch.kind != batchBegins {
 		return false
 	}
@@ -93,10 +93,11 @@ func (c *Core) deferBegin(base []byte) bool {
 		return false
 	}
 	tag, _ := plainBegin(c.input.queued[n-1].verdict)
-	if c.exchange.answerControl(c.input.queued[:n], tag); whole {
-		c.endAnsweredBatch()
+	if whole {
+		c.answerBatch(tag)
 		return true
 	}
+	c.exchange.respond(c.input.queued[:n], result{tag: tag})
 	// Skip the BEGIN, and let Client classify the reads as a batch of their own.
 	c.input.body.left, c.input.body.to = c.input.queued[n].off, None
 	c.input.requeue(&c.statements)
@@ -120,8 +121,9 @@ func (x *exchange) beginUnopened(m *message, base []byte, whole bool, rest []mes
 	return true
 }
 
-// endAnsweredBatch completes a batch whose statement the core has answered.
-func (c *Core) endAnsweredBatch() {
+// answerBatch answers the queued batch, whose only statement the core has carried out, with the given command tag.
+func (c *Core) answerBatch(tag string) {
+	c.exchange.respond(c.input.queued, result{tag: tag})
 	c.input.batch = batch{}
 	c.deferReady(None) // sends the notifications that were held back, and delays only the primary's ReadyForQuery
 	c.exchange.sendReady()
@@ -130,10 +132,9 @@ func (c *Core) endAnsweredBatch() {
 // continueUnopened decides how the queued batch runs in an unopened transaction. It returns true if the core has
 // answered the batch, and false if the batch must be routed. It may be called again for the same batch.
 func (c *Core) continueUnopened(base []byte) bool {
-	if n := controlLen(c.input.queued, base); n > 0 && endsAfter(c.input.queued, n) {
-		if tag := c.exchange.controlUnopened(&c.input.queued[n-1], base); tag != "" {
-			c.exchange.answerControl(c.input.queued[:n], tag)
-			c.endAnsweredBatch()
+	if m := loneStatement(c.input.queued); m != nil {
+		if tag := c.exchange.controlUnopened(m, base); tag != "" {
+			c.answerBatch(tag)
 			return true
 		}
 	}

@@ -29,7 +29,7 @@ func plainBegin(v *lb.Verdict) (tag string, namesLevel bool) {
 	if v == nil || v.Effects != lb.EffectBegin || v.Statements != 1 || v.Hint == lb.ToPrimary {
 		return "", false
 	}
-	command, namesLevel := strings.CutSuffix(strings.TrimSuffix(v.Summary, ";"), " isolation level read committed")
+	command, namesLevel := strings.CutSuffix(bareSummary(v), " isolation level read committed")
 	switch command {
 	case "begin", "begin work", "begin transaction":
 		return "BEGIN", namesLevel
