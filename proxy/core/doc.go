@@ -57,7 +57,7 @@
 // its own files or methods (owners_test.go checks this):
 //
 //   - input holds the client messages that have not been sent to a server (input.go). Core classifies them
-//     (client.go) and sends them (dispatch.go).
+//     (client.go), prepares their connection (prepare_server.go) and sends them (dispatch.go).
 //   - router chooses the server (route.go, place.go). It decides how much WAL a standby must have replayed
 //     (read_position.go), which commits must be visible on the primary (monotonic_read.go), and whether a
 //     transaction stays on its standby (standby_tx.go, until_write.go) or needs no server (unopened_tx.go).
