@@ -100,7 +100,7 @@ func (c *Core) answerQueuedCommands(refusal []byte) bool {
 // bytes of a Query. refusal is the ErrorResponse with which their wait has failed, or nil if only rule 1 applies.
 func (x *exchange) answerCommands(messages []message, base, refusal []byte) bool {
 	commands, ok := x.commandsIn(messages, base)
-	defers := slices.ContainsFunc(commands, x.settings.needsPrimary)
+	defers := setsAny(commands)
 	if !ok || defers && refusal == nil || refusal != nil && slices.ContainsFunc(messages, runsNothing) {
 		return false
 	}
@@ -108,8 +108,10 @@ func (x *exchange) answerCommands(messages []message, base, refusal []byte) bool
 	if !ok {
 		return false
 	}
-	if defers {
+	if x.settings.pinned(pinDeferred) {
 		x.readOnlySession.set = x.readOnlySession.on
+	}
+	if defers {
 		x.warnOf(refusal, "The change will be made before the next statement. If the server rejects it, the session ends.")
 	}
 	results := make([]result, len(commands))
@@ -193,7 +195,7 @@ func (x *exchange) fillCommand(batch []command, i int) bool {
 		if c.tag = "SET"; strings.HasPrefix(summary, "reset") {
 			c.tag = "RESET"
 		}
-		mayHaveRole := slices.ContainsFunc(batch[:i], func(c command) bool { return c.sets }) || x.settings.has("role") || x.settings.has(sessionAuthorization)
+		mayHaveRole := setsAny(batch[:i]) || x.settings.has("role") || x.settings.has(sessionAuthorization)
 		c.sets = mayHaveRole || !slices.Contains(roleResets, summary)
 		return v.Effects&^settingOnly == 0 && (!x.readOnlySession.on || v.SurelyReadOnly())
 	case v.Effects&lb.EffectEnd != 0:

@@ -18,6 +18,8 @@ import (
 //  3. The core then asks for the new values of the parameters that PostgreSQL would have reported, and reports them.
 //  4. The client writes its next statement for the client_encoding and standard_conforming_strings that it knows. A change
 //     of these is therefore reported at once, and is possible only if the statement spells out the value.
+//  5. RESET ALL and DISCARD ALL get the values of the session's login reported at once, because a driver may decide by them
+//     whether it must set a parameter again. Rule 3 corrects a value whose default has changed since.
 
 // asSetting returns the change that a command makes to the settings. Its kind is 0 if there is none.
 func (c *command) asSetting() setting {
@@ -31,9 +33,9 @@ func (c *command) asSetting() setting {
 	}
 }
 
-// needsPrimary reports whether the primary must accept the command, or tell the values that result from it.
-func (own *settings) needsPrimary(c command) bool {
-	return c.sets || len(own.reportedBy(c.asSetting())) > 0
+// setsAny reports whether the primary must accept one of the commands.
+func setsAny(commands []command) bool {
+	return slices.ContainsFunc(commands, func(c command) bool { return c.sets })
 }
 
 // reportedBy returns the names of the reported parameters that e may change.
@@ -110,7 +112,13 @@ func (own *settings) applyCommands(commands []command) (reports []byte, ok bool)
 	if reports = own.commit(nowhere); nowhere.cleanliness == connUnusable {
 		return nil, false
 	}
-	if unreported = append(unreported, own.unreported...); len(unreported) > 0 || slices.ContainsFunc(commands, own.needsPrimary) {
+	sets := setsAny(commands)
+	if !sets {
+		for _, name := range unreported {
+			reports = append(reports, own.report(name, own.resetValue(name))...)
+		}
+	}
+	if unreported = append(unreported, own.unreported...); len(unreported) > 0 || sets {
 		own.ensureRare()
 		own.unreported = slices.Compact(slices.Sorted(slices.Values(unreported)))
 		own.pin(pinDeferred)

@@ -73,8 +73,21 @@ func (own *settings) reportDefaults(slot Slot, defaults []pgwire.Parameter) (mes
 		messages = pgwire.AppendParameterStatus(messages, p.Name, p.Value)
 	}
 	own.commitReported()
-	r.defaults[slot] = &defaults[0]
+	if r.defaults[slot] = &defaults[0]; own.resetParams != nil && own.pooled && slot == Primary && len(own.login) == 0 {
+		own.resetParams = defaults
+	}
 	return messages
+}
+
+// resetValue returns the value that the named parameter gets from RESET ALL, as far as the core knows.
+func (own *settings) resetValue(name string) string {
+	if name == applicationName && own.reported.name != nil {
+		return own.appName
+	}
+	if i := slices.IndexFunc(own.resetParams, func(p pgwire.Parameter) bool { return p.Name == name }); i >= 0 {
+		return own.resetParams[i].Value
+	}
+	return own.reported.value(name)
 }
 
 // isOutdated reports whether the client should get the server's default p if it has another value. That holds for the
@@ -101,11 +114,11 @@ func (own *settings) noteReported(name []byte, value string) bool {
 	if p == nil || p.Value == value {
 		return false
 	}
+	own.ensureRare()
 	if own.sharesParams && p != r.name {
-		r.params, own.sharesParams = slices.Clone(r.params), false
+		own.resetParams, r.params, own.sharesParams = r.params, slices.Clone(r.params), false
 		p = r.get(string(name))
 	}
-	own.ensureRare()
 	if !slices.ContainsFunc(own.reportedBefore, func(b pgwire.Parameter) bool { return b.Name == p.Name }) {
 		own.reportedBefore = append(own.reportedBefore, *p)
 	}

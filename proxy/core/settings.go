@@ -30,7 +30,9 @@ type settings struct {
 	// client has set the same parameter.
 	login []setting
 	// uncommitted holds the changes made by the open transaction. They take effect when it commits.
-	uncommitted       []setting
+	uncommitted []setting
+	// onlyPrecaution is true if no statement behind pinUndecided is expected to have left state (precaution.go).
+	onlyPrecaution    bool
 	listenCount       int32           // number of LISTEN and UNLISTEN statements in the open transaction
 	size              int             // size of uncommitted, in bytes
 	savepoints        []savepointMark // savepoints of the open transaction, oldest first
@@ -82,12 +84,13 @@ type rareSettings struct {
 	// the catalog to classify the statements in unclassified. By then, at least one read has started after
 	// the last of those statements ran.
 	unclassifiedUntil uint64
-	// onlyPrecaution is true if no statement behind pinUndecided is expected to have left state (precaution.go).
-	onlyPrecaution bool
 	// reportedBefore holds the previous values of the parameters that the open transaction has changed and
 	// that were reported to the client in ParameterStatus messages. They are restored if the transaction is
 	// lost.
 	reportedBefore []pgwire.Parameter
+	// resetParams holds the values to which RESET ALL returns the reported parameters. It is nil until one of them has
+	// changed, and must not be modified.
+	resetParams []pgwire.Parameter
 	// unreported lists the reported parameters that a deferred setting may have changed (deferred_settings.go).
 	unreported []string
 }

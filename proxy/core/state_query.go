@@ -19,10 +19,10 @@ import (
 // stateQuery describes what the core must fetch in its next query for the session's state. It is used while
 // pinNeedsQuery is set.
 type stateQuery struct {
+	settings []string // fetch the values of these settings
+	inFlight int32    // the query in flight fetches settings[:inFlight]
 	pins     bool     // fetch the session's pins
 	changed  bool     // fetch the names of all settings that the session has changed
-	settings []string // fetch the values of these settings
-	inFlight int      // the query in flight fetches settings[:inFlight]
 	// compares is true if the query in flight also lists the settings that differ from their login values, so
 	// that unchanged ones can be ignored.
 	compares bool
@@ -62,7 +62,7 @@ func (own *settings) sendStateQuery(primary *server, pins string) {
 		sql = pins
 	}
 	if len(q.settings) > 0 {
-		q.inFlight, q.compares = len(q.settings), slices.ContainsFunc(q.settings, own.mustCompare)
+		q.inFlight, q.compares = int32(len(q.settings)), slices.ContainsFunc(q.settings, own.mustCompare)
 	}
 	if q.changed || q.compares {
 		sql += queryChanged

@@ -92,6 +92,10 @@ func TestHousekeeping(t *testing.T) {
 		check(overloadCase{used, during})
 	}
 	check(overloadCase{used, queries("DEALLOCATE p")})
+	for _, before := range []string{"SET TIME ZONE 'Asia/Tokyo'", "SET application_name = two", "SET DateStyle = German"} {
+		check(overloadCase{queries(before), queries(asyncpgReset)})
+		check(overloadCase{queries(before), asBatch("DISCARD ALL")})
+	}
 }
 
 // TestRefusedBatches checks what follows a batch that has waited in vain.
@@ -99,7 +103,6 @@ func TestRefusedBatches(t *testing.T) {
 	s := newOverloadStage(t, "150ms")
 	t.Run("a SET takes effect", func(t *testing.T) {
 		cases := []overloadCase{
-			{queries("SET TimeZone = 'Asia/Tokyo'", "SET application_name = two"), queries(asyncpgReset)},
 			{queries("SET ROLE tenant_a"), queries("RESET ROLE")},
 			{nil, queries("SET work_mem = '5MB'; SET ROLE tenant_a; RESET ROLE", "SET app.tenant = ';'")},
 		}
