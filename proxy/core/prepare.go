@@ -251,16 +251,7 @@ func (p preparer) hasStatement(name string, st *statement) bool {
 // describes it, and returns false. The message then waits until the new result columns have been compared
 // with the known ones.
 func (p preparer) statementReady(m *message) bool {
-	st := m.st
-	name := m.name
-	switch m.typ {
-	case pgwire.Bind, pgwire.Describe:
-		name = st.nameOn(name)
-	case pgwire.Query:
-		st, name = p.executedBy(m)
-	default:
-		return true
-	}
+	st, name := p.resultSource(m)
 	if st == nil || st.result == 0 {
 		return true
 	}
@@ -269,7 +260,7 @@ func (p preparer) statementReady(m *message) bool {
 	case s.describing > 0:
 		return false
 	case p.hasStatement(name, st):
-		m.prepared = m.typ != pgwire.Query
+		m.prepared = st == m.st
 		return true
 	case s.input == inputSkipped, p.isRejected(st), st.parse == nil && st.sql == nil:
 		return true
@@ -360,19 +351,11 @@ func (p preparer) missingForReplay(messages []message) (missing []namedStatement
 	parsed := make(map[*statement]bool)
 	for i := range messages {
 		m := &messages[i]
-		st, name := m.st, m.name
-		switch m.typ {
-		case pgwire.Parse:
-			parsed[st] = true
-			continue
-		case pgwire.Bind, pgwire.Describe:
-			name = st.nameOn(name)
-		case pgwire.Query:
-			st, name = p.executedBy(m)
-		default:
-			continue
+		if m.typ == pgwire.Parse {
+			parsed[m.st] = true
 		}
-		if st != nil && st.result != 0 && (st.parse != nil || m.typ == pgwire.Query && st.sql != nil) && !parsed[st] && !p.isRejected(st) && s.version(name) != st.version {
+		st, name := p.resultSource(m)
+		if st != nil && st.result != 0 && (st.parse != nil || st != m.st && st.sql != nil) && !parsed[st] && !p.isRejected(st) && s.version(name) != st.version {
 			missing = append(missing, namedStatement{name, st})
 		}
 	}
@@ -383,14 +366,18 @@ func (p preparer) missingForReplay(messages []message) (missing []namedStatement
 // because its result columns changed. It sends the server a failing message, so that the server skips the
 // rest of the batch. The client receives the error saved for the statement. rejectStatement returns false if
 // the statement is usable.
-func (p preparer) rejectStatement(typ byte, st *statement) bool {
+func (p preparer) rejectStatement(m *message) bool {
+	if len(p.rejections) == 0 {
+		return false
+	}
+	st, _ := p.resultSource(m)
 	if !p.isRejected(st) {
 		return false
 	}
 	// name of a portal that does not exist, chosen to explain the error in the server log
 	const portal = "cached plan must not change result type"
 	body := append([]byte(portal), 0, 0, 0, 0, 0)
-	p.s.inject(pgwire.AppendMessage(nil, pgwire.Execute, body), pendingResponse{kind: typ, st: st, rejects: true})
+	p.s.inject(pgwire.AppendMessage(nil, pgwire.Execute, body), pendingResponse{kind: m.typ, st: st, rejects: true})
 	return true
 }
 

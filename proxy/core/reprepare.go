@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"hash/fnv"
+	"strings"
 
 	"github.com/jackc/pgerrcode"
 
@@ -53,16 +54,33 @@ func changedResult() []byte {
 
 const changedResultRoutine = "RevalidateCachedQuery"
 
-// usesStatement reports whether the message may use a prepared statement whose result columns must be
-// verified if the server has to prepare it again.
+// usesStatement is a quick test that is false if resultSource would find no statement with known result columns.
 func (m *message) usesStatement() bool {
-	return m.st != nil && m.st.result != 0 || m.typ == pgwire.Query && m.verdict.Effects&lb.EffectExecute != 0
+	return m.st != nil && (m.st.result != 0 || m.st.verdict.Effects&lb.EffectExecute != 0) || m.typ == pgwire.Query && m.verdict.Effects&lb.EffectExecute != 0
+}
+
+// resultSource returns the prepared statement whose result columns PostgreSQL has fixed for the message, and its name on
+// a server. It returns nil if there is none. A prepared FETCH has the columns of whichever cursor has its name at Bind. A
+// prepared EXECUTE has those of the statement that it names (PostgreSQL source, UtilityTupleDescriptor).
+func (n *statements) resultSource(m *message) (st *statement, name string) {
+	switch {
+	case m.typ == pgwire.Query:
+		return n.executedBy(m)
+	case m.st == nil || m.typ != pgwire.Bind && m.typ != pgwire.Describe || strings.HasPrefix(m.st.verdict.Summary, "fetch "):
+		return nil, ""
+	case m.st.verdict.Effects&lb.EffectExecute == 0 || m.st.verdict.Name == "":
+		return m.st, m.st.nameOn(m.name)
+	case m.typ == pgwire.Bind:
+		return n.executedBy(m)
+	}
+	return nil, ""
 }
 
 // handleDescription handles the RowDescription or NoData that answers a Describe. It returns true if the
 // batches in flight on the standby must be replayed on the primary.
 func (x *exchange) handleDescription(slot Slot, e *pendingResponse, body []byte) (again bool) {
 	s, st := x.server[slot], e.st
+	x.statements.noteExecutedResult(st, body)
 	switch {
 	case e.reason == describeFirst:
 		return resultOf(body) != st.result && x.resultChanged(slot, e)
@@ -75,6 +93,16 @@ func (x *exchange) handleDescription(slot Slot, e *pendingResponse, body []byte)
 		}
 	}
 	return false
+}
+
+// noteExecutedResult is called with a description of st. If st is a prepared EXECUTE, the client now relies on the columns
+// of the statement that it names, which the core may not have described itself.
+func (n *statements) noteExecutedResult(st *statement, body []byte) {
+	if v := st.verdict; st.name != "" && len(body) > 0 && v != nil && strings.HasPrefix(v.Summary, "execute ") {
+		if named := n.known[v.Name]; named != nil && named.result == 0 && named.shared == nil {
+			named.result = resultOf(body)
+		}
+	}
 }
 
 // resultChanged handles a statement whose result columns differ after it was prepared again. A standby may

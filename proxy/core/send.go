@@ -84,10 +84,10 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 		if m.st != nil && m.st.show != "" && !x.statements.pendingParse(m.st) {
 			x.statements.renewShow(m.st)
 		}
-		p.ensureNamed(m)
-		if p.rejectStatement(m.typ, m.st) {
+		if p.rejectStatement(m) {
 			break
 		}
+		p.ensureNamed(m)
 		if x.sequences.cached(m) && m.received == m.n {
 			if own := x.sequences.bindCached(p, b); own != nil {
 				s.out.write(own)
@@ -107,7 +107,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 			}
 			break
 		}
-		if x.preparer(slot).rejectStatement(m.typ, m.st) {
+		if x.preparer(slot).rejectStatement(m) {
 			break
 		}
 		x.preparer(slot).ensureNamed(m)

@@ -317,10 +317,10 @@ func runsByName(v *lb.Verdict, name string) bool {
 	return found
 }
 
-// executedBy returns the statement that a Query consisting of one EXECUTE runs, and its name. The statement
+// executedBy returns the statement that a Query or Bind of one EXECUTE runs, and its name. The statement
 // is nil for any other query, or if the name is unknown.
 func (n *statements) executedBy(m *message) (*statement, string) {
-	v := m.verdict
+	v := m.statementVerdict()
 	if v.Effects&lb.EffectExecute == 0 || v.Name == "" || v.Statements != 1 {
 		return nil, ""
 	}

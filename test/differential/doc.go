@@ -16,6 +16,8 @@
 // TestRenames draws pipelines that create, replace, drop and run two prepared statements, in SQL and in the protocol's own
 // messages. -seed and -random apply to it too.
 //
+// TestUnfixedColumns runs a prepared FETCH or EXECUTE on another connection.
+//
 // TestHousekeeping and TestRefusedBatches check the answers to a reset, to SET and to a failed transaction while the pool is full.
 //
 // TestTenants runs random transactions with setters, reads, savepoints, errors and writes for fifty concurrent clients,
