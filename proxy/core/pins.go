@@ -98,12 +98,18 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 		s.markDirty(connUnusable)
 	}
 	if v.Effects&(lb.EffectUnpin|lb.EffectTemp|lb.EffectListen|lb.EffectSessionLock|lb.EffectWithHold) != 0 {
-		own.recheckPins = true
+		own.recheckPins = own.recheckPins || v.Effects&lb.EffectUnpin != 0
 		if v.Effects&lb.EffectListen != 0 {
 			s.residue |= residueAny
 		}
 		for i := range AllPins {
-			if p := &AllPins[i]; v.Effects&p.effect != 0 && !(p.pin == pinListen && own.sharesListens && (v.Name != "" || v.Steps)) {
+			p := &AllPins[i]
+			// More state of a kind that already pins the session changes nothing. Asking the server each time would take
+			// quadratic time, because it lists all of that state.
+			if v.Effects&p.effect == 0 || own.pinned(p.pin) {
+				continue
+			}
+			if own.recheckPins = true; !(p.pin == pinListen && own.sharesListens && (v.Name != "" || v.Steps)) {
 				own.pins |= p.pin
 			}
 		}

@@ -281,7 +281,7 @@ func (n *statements) drop(name string) {
 	for _, st := range n.known {
 		n.countOut(st)
 	}
-	clear(n.known)
+	n.known = nil // a map that was large once would make every later call slow
 }
 
 func (n *statements) bindPortal(portal []byte, st *statement) {
