@@ -42,7 +42,7 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 		}
 		m.wellFormed = (body[0] == 'S' || body[0] == 'P') && len(rest) == 0 && n.settings.isText(name)
 		if body[0] != 'S' {
-			m.portal, m.namesPortal = n.ofPortal(name), len(name) > 0 && typ == pgwire.Describe
+			m.portal, m.namesPortal = n.ofPortal(name), len(name) > 0
 			break
 		}
 		m.stmt, name = true, significant(name)

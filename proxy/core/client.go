@@ -161,6 +161,9 @@ func (c *Core) classify(typ byte, b []byte) message {
 	case v.Vacates && (typ == pgwire.Query || typ == pgwire.Bind):
 		m.vacates, c.input.vacates = true, true
 	}
+	if m.namesPortal && typ == pgwire.Close {
+		m.namesPortal = m.portal == nil && c.settings.pinned(pinCursor)
+	}
 	c.sequences.noteLastvalQuery(&m)
 	m.bindsTime = typ == pgwire.Bind && c.exchange.startMayMove() && bindsRelativeTime(b[pgwire.HeaderLen:])
 	return m

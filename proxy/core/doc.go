@@ -68,7 +68,8 @@
 //     runs again (replay.go) or fails, which may leave the client in a failed transaction (lost_tx.go).
 //   - statements tracks the client's prepared statements (statements.go), resolves the names in messages
 //     (classify.go) and prepares the statements on server connections (prepare.go, shared_statements.go).
-//     It also follows the SQL commands that create and drop them (renames.go).
+//     It also follows the SQL commands that create and drop them (renames.go), and closes a dropped
+//     statement on each connection (closed_statements.go).
 //     With pool.prepare, a plain read (plain_read.go) of the unnamed statement runs through a statement that
 //     the core has prepared (auto_prepare.go), and so does a simple query (constants.go). The proxy times these
 //     reads (timed_read.go).

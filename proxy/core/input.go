@@ -44,7 +44,7 @@ type message struct {
 	searched      bool   // the search for the target of that signal has begun
 	vacates       bool   // Member.Vacate has yet to be called for the message
 	wellFormed    bool   // the message has a valid format and valid text, and binds no parameters (recognize.go)
-	namesPortal   bool   // the Bind, Describe or Execute refers to a named portal
+	namesPortal   bool   // the message refers to a named portal; for Close, to one that may be a WITH HOLD cursor
 }
 
 // usesClock reports whether the result of the message may depend on the server's clock.

@@ -16,7 +16,7 @@ import (
 // owners maps the name of a type to the files that may access its fields. All other files must call its
 // methods.
 var owners = map[string][]string{
-	"statements":    {"statements.go", "classify.go", "prepare.go", "reprepare.go", "renames.go"},
+	"statements":    {"statements.go", "classify.go", "prepare.go", "reprepare.go", "renames.go", "closed_statements.go"},
 	"settings":      {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "precaution.go", "tx_defaults.go", "search_path.go", "plans.go", "conn_fit.go", "deferred_settings.go"},
 	"rareSettings":  {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "precaution.go", "search_path.go", "plans.go", "deferred_settings.go"},
 	"sequences":     {"sequences.go"},

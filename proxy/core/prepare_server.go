@@ -86,6 +86,9 @@ func (c *Core) restoreSession() {
 	}
 	if s.clientPending == 0 {
 		c.exchange.applySettings(slot)
+		if begins && s.input == inputMessages && !s.unsynced {
+			c.statements.sweepBeforeBatch(s, c.input.batch.queriesPrepared)
+		}
 		if slot == Primary && c.input.batch.queriesChannels && s.tx == pgwire.TxIdle {
 			s.injectQuery(listenTo(c.settings.committedChannels()), purposeNone)
 			s.residue |= residueAny

@@ -16,7 +16,8 @@ import (
 //  1. Each message is complete and well-formed, and no statement has parameters (message.wellFormed).
 //  2. A statement is a Query, or an optional Parse, an optional Describe of the statement, a Bind, an optional Describe of
 //     the portal, and an Execute. Flush may stand anywhere, and Close between two statements.
-//  3. The portal is the unnamed one, because the core does not know all portals and cursors that a server has.
+//  3. The portal is the unnamed one, because the core does not know all portals and cursors that a server has. Close may
+//     name another portal, unless the session has a WITH HOLD cursor.
 //  4. Parse does not use the name of an existing statement, or a name that the server would truncate.
 //
 // Other messages go to a server, or fail for lack of one. The callers decide which statements they can carry out:

@@ -80,7 +80,7 @@ func (x *exchange) clearSlot(slot Slot) {
 
 // releaseIdle releases the connections that a session in transaction mode does not need until its next batch.
 // In session mode it only checks whether the session still has the state that pins it, such as advisory
-// locks.
+// locks, and closes statements that the session has dropped.
 func (c *Core) releaseIdle() {
 	if c.phase == sessionClosed {
 		return
@@ -94,6 +94,8 @@ func (c *Core) releaseIdle() {
 		if c.settings.canRecheckPins() && c.phase == sessionOpen && c.releasable(Primary) {
 			c.settings.sendStateQuery(c.exchange.conn(Primary), queryPins)
 		}
+		c.sweepIdle(Primary)
+		c.sweepIdle(Standby)
 		return
 	}
 	c.flushListens()

@@ -53,6 +53,9 @@ func (pl *router) addToBatch(m *message) {
 			kind = batchBegins
 		}
 	}
+	if m.namesPortal && m.typ == pgwire.Close && !pl.exchange.inStandbyTx() { // only the primary has WITH HOLD cursors
+		kind = batchWrites
+	}
 	if kind == batchBegins && pl.snapshotNeedsPrimary(m.verdict) {
 		kind = batchWrites
 	}

@@ -41,6 +41,8 @@ type server struct {
 	// parseSettingsDiffer is true if a setting that affects parsing, such as search_path, may have changed on
 	// this connection and the session has not recorded the change yet.
 	parseSettingsDiffer bool
+	droppedSeen         uint32 // value of statements.dropped at the last call of closeDropped
+	mostNames           int    // largest size of names at such a call
 	uses                uint64 // counts uses of named statements, for LRU eviction
 	unnamed             uint64 // version of the unnamed prepared statement (statement.version); 0 if there is none
 

@@ -125,6 +125,7 @@ type statements struct {
 	rejections []rejection
 	readOnly   bool // the session is read-only, so none of its statements can write
 	renaming   renaming
+	dropped    uint32 // counts the named statements that the session has dropped; may wrap (closed_statements.go)
 
 	known      map[string]*statement
 	unnamed    *statement
@@ -264,6 +265,7 @@ func (n *statements) set(name string, st *statement) {
 		n.unnamed = st
 	case st == nil:
 		delete(n.known, name)
+		n.dropped++
 	default:
 		if n.known == nil {
 			n.known = make(map[string]*statement)
@@ -281,6 +283,7 @@ func (n *statements) drop(name string) {
 	for _, st := range n.known {
 		n.countOut(st)
 	}
+	n.dropped += uint32(len(n.known))
 	n.known = nil // a map that was large once would make every later call slow
 }
 
