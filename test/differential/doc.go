@@ -19,6 +19,7 @@
 // TestUnfixedColumns runs a prepared FETCH or EXECUTE on another connection.
 //
 // TestHousekeeping and TestRefusedBatches check the answers to a reset, to SET and to a failed transaction while the pool is full.
+// TestFullPool draws valid and malformed batches for that situation. -seed and -random apply to it too.
 //
 // TestTenants runs random transactions with setters, reads, savepoints, errors and writes for fifty concurrent clients,
 // while standbys are killed. Its direct sessions use a copy of the database. -seed and -random apply to it too.
