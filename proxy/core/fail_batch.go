@@ -142,9 +142,13 @@ func onlyEndsTx(messages []message) bool {
 	return v != nil && v.Statements == 1 && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd
 }
 
-// missQueued records the queued messages as part of the failed batch.
+// missQueued records the queued messages as part of the failed batch. It stops at a message that a server would have
+// rejected, because the rest of the batch would not have run there either.
 func (x *exchange) missQueued() {
 	for i := range x.input.queued {
+		if x.input.queued[i].surelyRejected() {
+			return
+		}
 		x.miss(&x.input.queued[i], nil)
 	}
 }

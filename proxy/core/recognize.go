@@ -1,6 +1,7 @@
 package core
 
 import (
+	"bytes"
 	"encoding/binary"
 	"regexp"
 	"strings"
@@ -103,6 +104,21 @@ func bareSummary(v *lb.Verdict) string { return strings.Trim(v.Summary, "; ") }
 
 // answerable reports whether the message follows rules 1 and 3.
 func (m *message) answerable() bool { return m.wellFormed && m.received == m.n && !m.namesPortal }
+
+// surelyRejected reports whether every server would reject the queued message.
+func (m *message) surelyRejected() bool {
+	if m.wellFormed || m.received < m.n {
+		return false
+	}
+	switch m.typ {
+	case pgwire.Query, pgwire.Parse, pgwire.Describe, pgwire.Execute, pgwire.Close:
+		return true
+	case pgwire.Bind: // it may be valid for a statement with parameters
+		sql := m.st.sqlText()
+		return sql != nil && !m.st.declaresTypes() && bytes.IndexByte(sql, '$') < 0
+	}
+	return false
+}
 
 // prepares reports whether a Parse follows rule 4.
 func (m *message) prepares() bool { return m.name == "" || m.prev == nil && !mayBeTruncated(m.name) }
