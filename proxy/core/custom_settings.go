@@ -52,7 +52,7 @@ func (x *exchange) determines(reads []lb.SettingRead) bool {
 // hasSet reports whether rule 1 holds for the named setting.
 func (x *exchange) hasSet(name string) bool {
 	set := x.settings.hasValue(name)
-	if !x.txOnStandby.open {
+	if !x.inStandbyTx() {
 		return set
 	}
 	type savepoint struct {
@@ -95,7 +95,7 @@ func (x *exchange) hasSet(name string) bool {
 // plain read does not use their values. A prepared read may fail there, because the move to the primary hides the error.
 func (x *exchange) atRestWithTenant() bool {
 	r, l := &x.txOnStandby, &x.replay
-	return r.sets && r.mayWrite && !r.failed && !r.deferred && x.input.batch.slot == Standby && x.busy() == None && !x.settings.pinned(pinReads) &&
+	return r.sets && r.mayWrite && !r.failed && !x.defersBegin() && x.input.batch.slot == Standby && x.busy() == None && !x.settings.pinned(pinReads) &&
 		l.done == len(l.messages) && x.replayComplete() && !x.input.batch.large && !x.tooLarge(x.input.queuedLen) &&
 		!slices.ContainsFunc(l.answered(), changesBuiltin)
 }

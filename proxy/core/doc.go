@@ -46,6 +46,33 @@
 // (commands.go, deferred_settings.go). It answers only messages that no server would reject (recognize.go), and all
 // such responses come from one place (respond.go).
 //
+// # The client's transaction
+//
+// One value, clientTx (client_tx.go), says where the transaction is. The labels name its methods.
+//
+//	               beginUnopened               beginRead
+//	txByPrimary -----------------> txUnopened -------------> txUnopenedRead
+//	 |  ^  ^    <-----------------  |    ^    <-------------     |
+//	 |  |  |        endUnopened     |    |       endRead         | endRead, after an error
+//	 |  |  |                        |    |                       v
+//	 |  |  |             deferBegin |    +------------------ txUnopenedFailed
+//	 |  |  |                        v     rollBackToSavepoint
+//	 |  |  +------------------- txDeferred
+//	 |  |    endStandbyPart       |    ^
+//	 |  |          beginOnStandby |    | deferBegin, to park it
+//	 |  |                         v    |
+//	 |  +---------------------- txOnStandby
+//	 |       endStandbyPart         ^
+//	 +------------------------------+
+//	         beginOnStandby
+//
+//	           lose          endLostInBatch               endLost
+//	any state ------> txLost --------------> txLostEnded ---------> txByPrimary
+//
+// deferBegin also leads from the other two unopened states, endUnopened from txUnopenedFailed, and endLost from txLost. A
+// transaction moves to the primary with endStandbyPart. From then on, as for one that began there, the primary's
+// ReadyForQuery is the authority, and the replay buffer covers the time until the first one arrives (txMoving).
+//
 // # Structure
 //
 // If the batches in flight may change the session's state, a pipelined batch waits until they are complete

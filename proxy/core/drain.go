@@ -115,7 +115,7 @@ func (c *Core) FailQueued(raw []byte) {
 // abandonStandbyTx gives up a transaction that has not needed the primary, because its queued batch is about to fail with
 // the ErrorResponse raw. No server knows of that error, so the client's later statements would otherwise run.
 func (x *exchange) abandonStandbyTx(raw []byte) {
-	if !x.txOnStandby.open {
+	if !x.inStandbyTx() {
 		return
 	}
 	x.failTx(raw, true)
@@ -123,7 +123,7 @@ func (x *exchange) abandonStandbyTx(raw []byte) {
 		x.leaveStandby()
 	}
 	if x.forgetTransaction(Standby); !onlyEndsTx(slices.Clone(x.input.queued)) {
-		x.writableCold().lostTx.set(txFailed, nil)
+		x.loseTx(nil)
 	}
 }
 

@@ -18,6 +18,7 @@ type exchange struct {
 	replay replayBuffer
 
 	txOnStandby     standbyTransaction
+	tx              clientTx
 	inFlightEffect  batchEffect // effect of the batches in flight on the session's state
 	readOnlySession readOnlySession
 	// txCheckPending is true while an internal query that may abort the primary's open transaction is in
@@ -87,11 +88,6 @@ func (x *exchange) conn(slot Slot) *server { return x.server[slot] }
 // output returns the output for the server in slot, or for the client if slot is None.
 func (x *exchange) output(slot Slot) *Output { return &x.out[slot] }
 
-// inStandbyTx reports whether the client is in an opened transaction that has not needed the primary. standbyHasTx is
-// the same, but false while the core holds back the transaction's BEGIN.
-func (x *exchange) inStandbyTx() bool  { return x.txOnStandby.open }
-func (x *exchange) standbyHasTx() bool { return x.txOnStandby.open && !x.txOnStandby.deferred }
-
 // standbyTx returns the state of the transaction on the standby.
 func (x *exchange) standbyTx() *standbyTransaction { return &x.txOnStandby }
 
@@ -101,9 +97,6 @@ func (x *exchange) awaitsTxCheck() bool { return x.txCheckPending }
 
 // refusesWrites reports whether the session is read-only.
 func (x *exchange) refusesWrites() bool { return x.readOnlySession.on }
-
-// inLostTx reports whether the client is still inside a transaction that was lost with its server.
-func (x *exchange) inLostTx() bool { return x.cold.lostTx.open() }
 
 // setSharing stores the schema version and the properties of the database that apply to the next batch.
 // batchSharing returns them.
@@ -153,20 +146,6 @@ func (x *exchange) toClient(from Slot, b []byte) {
 
 // outsideServerTx reports whether the next statement runs outside a transaction block on its server.
 func (x *exchange) outsideServerTx() bool { return x.hasUnopenedTx() || x.status() == pgwire.TxIdle }
-
-// status returns the transaction status to use in a ReadyForQuery that the core generates.
-func (x *exchange) status() byte {
-	if x.cold.lostTx.failed() {
-		return pgwire.TxFailed
-	}
-	if slot := x.txSlot(); slot != None {
-		return x.server[slot].tx
-	}
-	if x.txOnStandby.mayWrite || x.txOnStandby.parked || x.txMoving() { // no server has confirmed the BEGIN yet
-		return pgwire.TxInTransaction
-	}
-	return x.cold.unopened.status()
-}
 
 // pooled reports whether the session is in transaction mode.
 func (x *exchange) pooled() bool { return x.statements.hasStore() }

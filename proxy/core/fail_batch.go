@@ -42,7 +42,7 @@ func (l *replayBuffer) hasOnlyBegin() bool {
 // replaysOnlyCommands is like hasOnlyBegin for a batch of commands outside a transaction.
 func (x *exchange) replaysOnlyCommands() bool {
 	_, ok := x.commandsIn(x.replay.messages[x.replay.done:], x.replay.buf)
-	return ok && x.replay.untouched() && !x.txOnStandby.open
+	return ok && x.replay.untouched() && !x.inStandbyTx()
 }
 
 // failAfterBegin answers a batch that has only BEGIN, and keeps the ErrorResponse raw for the next statement
@@ -66,7 +66,7 @@ func (x *exchange) failAfterBegin(messages []message, raw []byte) bool {
 // failIdleTx fails the transaction of a client that awaits no response. Its next statement receives the ErrorResponse raw.
 func (x *exchange) failIdleTx(raw []byte) {
 	x.failTx(raw, true)
-	x.cold.lostTx.set(txFailed, raw)
+	x.loseTx(raw)
 }
 
 // failReplay answers the batches in the replay buffer with the ErrorResponse raw, because they cannot run on
@@ -77,7 +77,8 @@ func (x *exchange) failReplay(raw []byte) {
 	unanswered := replay.messages[replay.done:]
 	// The buffer decides this, because the transaction may already have been sent to a primary that was then lost.
 	begun := slices.ContainsFunc(replay.answered(), func(m message) bool { return m.beginsStandbyTx() })
-	x.replay, x.txOnStandby = replayBuffer{}, standbyTransaction{}
+	x.replay = replayBuffer{}
+	x.endStandbyTx()
 	x.missUncommitted()
 	x.rollbackSettings()
 	if replay.hasOnlyBegin() && x.failAfterBegin(unanswered, raw) {
@@ -87,7 +88,7 @@ func (x *exchange) failReplay(raw []byte) {
 	if begun {
 		x.failTx(raw, true)
 		if !onlyEndsTx(slices.Concat(unanswered, x.input.queued)) { // even a failed COMMIT ends its transaction
-			x.cold.lostTx.set(txFailed, nil)
+			x.loseTx(nil)
 		}
 	}
 	for rest := unanswered; len(rest) > 0; {

@@ -287,7 +287,7 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 		if x.missesTx() {
 			state, reported = txFailed, true
 		}
-		x.cold.lostTx.set(state, nil)
+		x.noteLostTx(state)
 		for _, e := range b.responses {
 			x.statements.cancel(e.changeSeq)
 		}
@@ -300,7 +300,7 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 			return
 		}
 	}
-	if x.cold.lostTx.set(state, nil); state != txOutside && !reported {
+	if x.noteLostTx(state); state != txOutside && !reported {
 		x.failIdleTx(l.error(pgerrcode.SerializationFailure))
 	}
 	// Empty the queue, so that Client classifies its messages again. They were classified for a transaction
@@ -329,7 +329,7 @@ func (x *exchange) forgetTransaction(slot Slot) {
 		x.input.body.to = None
 	}
 	x.replay.reset(replayBuffer{})
-	x.txOnStandby = standbyTransaction{}
+	x.endStandbyTx()
 	x.endRetimed()
 	x.statements.forgetPortals()
 	x.statements.bindPortal(nil, nil)

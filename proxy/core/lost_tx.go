@@ -27,12 +27,21 @@ const (
 	lostTxEnded              // an Execute ended the transaction, and its batch is still open
 )
 
-// set records the state of the lost transaction and the error, if any, that the client has yet to receive.
-func (l *lostTx) set(state txState, unreported []byte) {
-	l.state, l.unreported = lostTxNone, unreported
+// loseTx fails the client's transaction, which no server has. unreported is the error that the client has yet to
+// receive, or nil.
+func (x *exchange) loseTx(unreported []byte) {
+	x.writableCold().lostTx = lostTx{state: lostTxFailed, unreported: unreported}
+	x.tx.lose()
+}
+
+// noteLostTx records whether a batch of a lost server has left the client inside a transaction.
+func (x *exchange) noteLostTx(state txState) {
 	if state != txOutside {
-		l.state = lostTxFailed
+		x.loseTx(nil)
+		return
 	}
+	x.cold.lostTx = lostTx{}
+	x.tx.endLost()
 }
 
 // open reports whether a lost transaction is in progress, so that the core answers the client's messages in
@@ -49,14 +58,16 @@ func (l *lostTx) refuse(raw []byte) []byte {
 	return raw
 }
 
-// end runs a statement that PostgreSQL accepts in a failed transaction, such as COMMIT or ROLLBACK. It returns the
+// endLostTx runs a statement that PostgreSQL accepts in a failed transaction, such as COMMIT or ROLLBACK. It returns the
 // ErrorResponse, or nil if the statement succeeds. ROLLBACK TO and AND CHAIN fail, because the savepoints
 // and the server are gone. COMMIT fails if the client does not yet know that the transaction was lost.
-func (l *lostTx) end(v *lb.Verdict) (failure []byte) {
+func (x *exchange) endLostTx(v *lb.Verdict) (failure []byte) {
+	l := &x.cold.lostTx
 	if v.Effects&lb.EffectEnd == 0 || v.Effects&lb.EffectChain != 0 {
 		return l.refuse(proxyError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again"))
 	}
 	l.state = lostTxNone
+	x.tx.endLost()
 	if raw := l.refuse(nil); !v.Rollback {
 		return raw
 	}
@@ -70,11 +81,12 @@ func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 	x.cold.unopened.forget()
 	taken := typ == pgwire.Sync || typ == pgwire.Flush
 	switch {
-	case l.state == lostTxFailed:
+	case x.txIs(txLost):
 		x.statements.setSchema(x.sharing.Schema)
 		taken = x.answerInFailedTx(typ, b)
 	case typ != pgwire.Flush:
-		if l.state = lostTxNone; taken {
+		l.state = lostTxNone
+		if x.tx.endLost(); taken {
 			x.sendReady()
 		}
 	}
@@ -104,7 +116,7 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 		return true
 	case typ == pgwire.Query && v.Statements > 1 && l.endsWith(x.statements.firstOfSeveral(b)):
 		x.statements.cancel(m.changeSeq)
-		l.set(txOutside, nil)
+		x.noteLostTx(txOutside)
 		x.input.batch.endsLostTx = true
 		return false
 	case typ != pgwire.Close && (v == nil || !runsInFailedTx(v) || typ == pgwire.Parse && m.prev != nil && m.name != ""):
@@ -112,8 +124,9 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	case !m.wellFormed || typ == pgwire.Bind && m.st.declaresTypes():
 		failure = l.refuse(proxyError(pgerrcode.ProtocolViolation, "the message has an invalid format or the wrong number of parameters"))
 	case m.runs():
-		if failure = l.end(v); failure == nil && typ == pgwire.Execute {
+		if failure = x.endLostTx(v); failure == nil && typ == pgwire.Execute {
 			l.state = lostTxEnded
+			x.tx.endLostInBatch()
 		}
 	}
 	if failure != nil {

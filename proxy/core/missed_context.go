@@ -292,7 +292,7 @@ func (x *exchange) endFailedBatch() (failedTx bool) {
 	}
 	c, idle := &x.cold.missed, x.busy() == None
 	if failedTx = x.missesTx() && idle && x.status() == pgwire.TxIdle; failedTx {
-		x.cold.lostTx.set(txFailed, nil)
+		x.loseTx(nil)
 	}
 	c.failing, c.overdue = false, c.overdue && !idle
 	if !c.changed && x.status() != pgwire.TxFailed {

@@ -30,6 +30,7 @@ func (x *exchange) park() {
 	r := &x.txOnStandby
 	x.leaveStandby()
 	r.deferred, r.parked, r.hasState = true, true, !x.replay.keepOnlyBegin()
+	x.tx.deferBegin()
 	// A read-only transaction with a result cannot leave its standby after an error, but it must if it cannot begin there.
 	r.answered = r.mayWrite || r.hasState
 }

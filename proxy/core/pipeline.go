@@ -92,7 +92,7 @@ func usesUnnamed(typ byte, body []byte) bool {
 func (x *exchange) noteBatchEffect(s *server, listens bool) {
 	outcome := &s.responses[len(s.responses)-1].outcome
 	begins := outcome.statements == 1 && outcome.last == commandBegin
-	inside := s.tx != pgwire.TxIdle || s.unsynced || x.inFlightEffect == leavesBegin && s.clientPending > 1 || x.txOnStandby.open && !begins || x.hasUnopenedTx()
+	inside := s.tx != pgwire.TxIdle || s.unsynced || x.inFlightEffect == leavesBegin && s.clientPending > 1 || x.inStandbyTx() && !begins || x.hasUnopenedTx()
 	switch {
 	case s.input == inputCopy: // the server ignores Sync during COPY
 		x.inFlightEffect = leavesNothing

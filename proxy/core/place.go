@@ -117,7 +117,7 @@ func (pl *router) routeFacts() routeFacts {
 		kind: b.kind, busy: pl.exchange.busy(),
 		needsPrimary: b.kind == batchWrites || pl.settings.pinned(pinReads) || b.hint == lb.ToPrimary || b.readsOnPrimary,
 		attached:     p.attached(), tx: p.tx, copying: p.input == inputCopy, unsynced: p.unsynced, moved: pl.exchange.txMoving(),
-		standbyTx: r.open, deferred: r.deferred, answered: r.answered, timeReported: r.usesTime,
+		standbyTx: pl.exchange.inStandbyTx(), deferred: pl.exchange.defersBegin(), answered: r.answered, timeReported: r.usesTime,
 	}
 	switch {
 	case f.busy == Primary || f.attached && f.tx != pgwire.TxIdle:
@@ -125,10 +125,10 @@ func (pl *router) routeFacts() routeFacts {
 		f.standbyFits = pl.standbyCanContinue()
 	case r.hasState:
 		f.movable = true
-	case r.deferred:
+	case f.deferred:
 		f.movable = true
 		f.standbyFits = b.fitsStandbyTx && !b.readsOnPrimary && !pl.tooLarge() && !pl.primaryOnlyTx()
-	case r.open:
+	case f.standbyTx:
 		if f.standbyFits = pl.fitsStandbyTx(); !f.standbyFits {
 			f.movable, f.needsTime = pl.exchange.movable(), dependsOnTime(pl.input.queued)
 			f.standbyLags = !pl.tooLarge() && b.fitsStandbyTx && !b.readsOnPrimary && !pl.clockSkewed(s.backend)

@@ -56,7 +56,7 @@ func (in *input) hasPlainShape(base []byte) bool {
 
 // atRest reports whether the exchange meets condition 2, and can keep the queued messages for a second try.
 func (x *exchange) atRest() bool {
-	return x.busy() == None && x.outsideServerTx() && !x.txOnStandby.open && !x.inLostTx() && !x.settings.pinned(pinReads) &&
+	return x.busy() == None && x.outsideServerTx() && !x.inStandbyTx() && !x.inLostTx() && !x.settings.pinned(pinReads) &&
 		len(x.replay.messages) == 0 && x.replayComplete() && !x.input.batch.large && !x.tooLarge(x.input.queuedLen)
 }
 

@@ -19,7 +19,7 @@ func isRecoveryConflict(code string, body []byte) bool {
 // noteConflict handles a recovery conflict on s that reaches the client. The replay buffer must still hold the failed batch.
 func (x *exchange) noteConflict(s *server) {
 	x.replay.denyOnStandby(x.env)
-	if r := &x.txOnStandby; r.open && !r.mayWrite { // a transaction that may write can always move at the failed statement
+	if r := &x.txOnStandby; x.inStandbyTx() && !r.mayWrite { // a transaction that may write can always move at the failed statement
 		x.env.NotePrimaryOnly(r.first)
 	}
 	x.env.CountConflict(s.backend)

@@ -170,7 +170,7 @@ func (c *Core) replayOnPrimary() {
 // primary.
 func (x *exchange) scheduleReplay() {
 	s, b := x.server[Standby], &x.input.batch
-	if s.attached() && (x.busy() == Standby || b.slot == Standby || x.txOnStandby.open) {
+	if s.attached() && (x.busy() == Standby || b.slot == Standby || x.inStandbyTx()) {
 		s.hideResponses()
 		x.leaveStandby()
 	}
@@ -222,7 +222,7 @@ func (x *exchange) failReplayIfRejected() bool {
 	if raw == nil {
 		return false
 	}
-	if x.txOnStandby.open {
+	if x.inStandbyTx() {
 		x.env.NotePrimaryOnly(x.txOnStandby.first)
 	}
 	x.input.batch.failure, x.input.batch.visibilityFailures = nil, 0
@@ -248,16 +248,17 @@ func (x *exchange) sendReplayBuffer() {
 	}
 	replay.rehearsed, replay.completed = false, 0
 	moved := x.txOnStandby
+	usedStandby := !x.defersBegin() || moved.parked || moved.readOnStandby
 	if moved.answered && moved.usesTime {
 		x.writableCold().retimed = retimedTx{open: true, first: moved.first}
 	}
-	x.txOnStandby = standbyTransaction{}
+	x.endStandbyTx()
 	replay.pending, replay.resultSent, replay.toSkip, replay.slot = false, false, replay.forwarded, Primary
 	p.beginProof(x.sharing.Proof)
 	skip := p.pending()
 	x.sendAgain(replay.answered(), true)
 	if x.replaysBalancedTx() || moved.failed || slices.ContainsFunc(replay.answered(), changesSetting) {
-		x.resumeOnPrimary(&moved, skip)
+		x.resumeOnPrimary(&moved, skip, usedStandby)
 	} else if moved.answered {
 		x.checkIsolation(&moved)
 	}
@@ -311,7 +312,7 @@ func (x *exchange) checkIsolation(r *standbyTransaction) {
 // transaction.
 func (x *exchange) replayNeedsData() bool {
 	replay := &x.replay
-	return x.txOnStandby.open && len(x.input.queued) > 0 || slices.ContainsFunc(replay.messages[replay.done:], func(m message) bool { return accessesData(&m) })
+	return x.inStandbyTx() && len(x.input.queued) > 0 || slices.ContainsFunc(replay.messages[replay.done:], func(m message) bool { return accessesData(&m) })
 }
 
 // columnsIn returns the checksum of a RowDescription, or 0 for any other message type.
@@ -392,7 +393,10 @@ func (c *Core) resumeReplay() {
 func (x *exchange) recordOnStandby(m *message, b []byte) {
 	x.replay.slot = Standby
 	x.replay.record(m, b)
-	if r := &x.txOnStandby; r.open || m.beginsStandbyTx() {
+	if r, begins := &x.txOnStandby, m.beginsStandbyTx(); begins || x.inStandbyTx() {
+		if begins {
+			x.tx.beginOnStandby()
+		}
 		r.note(m)
 		r.answered = r.answered || x.replay.incomplete
 	}

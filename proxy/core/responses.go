@@ -119,7 +119,7 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		return e.kind == pgwire.Execute, false
 	case pgwire.PortalSuspended:
 		x.noteCompleted(slot, e)
-		x.txOnStandby.suspended = x.txOnStandby.suspended || slot == Standby && x.txOnStandby.open
+		x.txOnStandby.suspended = x.txOnStandby.suspended || slot == Standby && x.inStandbyTx()
 		x.settings.noteRun(e.verdict)
 		// Record the settings changed by set_config now. The portal has returned its row, so the call has run
 		// even though no CommandComplete has arrived.
@@ -258,7 +258,7 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 	x.endRead(done, false)
 	if x.cold != noColdState {
 		failed := done.failed || x.replay.toSkip.refused
-		x.cold.unopened.noteServerReady(slot, failed)
+		x.noteServerReady(slot, failed)
 		x.judgeSuspect(failed)
 	}
 	x.replay.toSkip = responseCount{}
@@ -297,9 +297,12 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 		}
 		x.replay.batchAnswered()
 		if tx == pgwire.TxIdle {
-			x.txOnStandby = standbyTransaction{open: x.replay.beginInFlight()}
+			if x.endStandbyTx(); x.replay.beginInFlight() {
+				x.txOnStandby.open = true
+				x.tx.beginOnStandby()
+			}
 			x.replay.trim()
-		} else if !x.txOnStandby.open {
+		} else if !x.inStandbyTx() {
 			x.replay.trim()
 		}
 		if x.txOnStandby.answered || tx == pgwire.TxFailed {

@@ -98,7 +98,7 @@ func (pl *router) addToBatch(m *message) {
 }
 
 // kindOf returns the kind of server that the message needs.
-func (x *exchange) kindOf(m *message) batchKind { return x.statements.kindOf(m, x.txOnStandby.open) }
+func (x *exchange) kindOf(m *message) batchKind { return x.statements.kindOf(m, x.inStandbyTx()) }
 
 // requestConn requests a connection for slot. requestedSlot returns the slot of the pending request, or None.
 // clearRequest is called when the request has succeeded or failed.
@@ -202,7 +202,7 @@ func (pl *router) chooseRead() Slot {
 	if name == "" || pl.clockSkewed(name) {
 		return pl.toPrimary()
 	}
-	if tx := pl.exchange.standbyTx(); pl.readPosition.firstTx && (tx.deferred && tx.mayWrite || pl.exchange.hasUnopenedTx()) {
+	if pl.readPosition.firstTx && (pl.exchange.defersBegin() && pl.exchange.standbyTx().mayWrite || pl.exchange.hasUnopenedTx()) {
 		pl.readPosition.firstTx, pl.readPosition.firstRead = false, true
 	}
 	if written := !pl.hasOthersWrites(name); written || !pl.caughtUp(name, pl.runOf(name)) {

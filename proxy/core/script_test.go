@@ -314,6 +314,7 @@ func (p *play) piece(b []byte, left int) int {
 
 // take collects the outputs of one call into the core.
 func (p *play) take(input []byte) {
+	p.core.exchange.checkTx()
 	outs := [...]*Output{p.core.ToClient(), p.core.ToServer(Primary), p.core.ToServer(Standby)}
 	for i, out := range outs {
 		for _, piece := range out.Take(nil, input) {

@@ -205,7 +205,7 @@ func setterAlone(queued []message) bool {
 
 // namesTenant reports whether the transaction on the standby has run a setter other than SET LOCAL of a built-in setting.
 func (x *exchange) namesTenant() bool {
-	return x.txOnStandby.open && slices.ContainsFunc(x.replay.answered(), func(m message) bool {
+	return x.inStandbyTx() && slices.ContainsFunc(x.replay.answered(), func(m message) bool {
 		return m.setter != nil && m.runs() && !x.settings.allowedInStandbyTx(&m)
 	})
 }

@@ -11,7 +11,7 @@ import (
 // transaction has returned a result or failed.
 func (x *exchange) boundToStandby() bool {
 	replay := &x.replay
-	return replay.resultSent || replay.incomplete || x.txOnStandby.open && !x.txOnStandby.mayWrite && (x.txOnStandby.answered || x.server[Standby].tx == pgwire.TxFailed)
+	return replay.resultSent || replay.incomplete || x.inStandbyTx() && !x.txOnStandby.mayWrite && (x.txOnStandby.answered || x.server[Standby].tx == pgwire.TxFailed)
 }
 
 // errorAction specifies how an error from the standby is handled.
@@ -81,7 +81,7 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 	if !recoveryError(code) || planChanged || pgwire.ErrorField(body, 'P') != nil && !conflict {
 		return errorForwarded // too late to run the batch on the primary, which would raise the same error anyway
 	}
-	if x.txOnStandby.open && !x.txOnStandby.mayWrite && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
+	if x.inStandbyTx() && !x.txOnStandby.mayWrite && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
 		return errorForwarded // the primary also raises this error in a read-only transaction
 	}
 	if conflict {
@@ -91,7 +91,7 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 		// client's retry runs on the primary. A retried read-only transaction normally moves there when it
 		// reaches the statement. If it would be unable to move, make it start on the primary.
 		x.replay.denyOnStandby(x.env)
-		if x.txOnStandby.open && (x.txOnStandby.usesTime || !x.movable()) {
+		if x.inStandbyTx() && (x.txOnStandby.usesTime || !x.movable()) {
 			x.env.NotePrimaryOnly(x.txOnStandby.first)
 		}
 	}

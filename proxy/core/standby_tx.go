@@ -61,11 +61,17 @@ func (r *standbyTransaction) note(m *message) {
 	}
 }
 
+// endStandbyTx forgets the transaction that has not needed the primary, if there is one.
+func (x *exchange) endStandbyTx() {
+	x.txOnStandby = standbyTransaction{}
+	x.tx.endStandbyPart()
+}
+
 // answeringStandbyTx reports whether the standby's next response belongs to the open transaction, rather
 // than to a batch sent before its BEGIN.
 func (x *exchange) answeringStandbyTx() bool {
-	if !x.txOnStandby.open || x.server[Standby].tx != pgwire.TxIdle {
-		return x.txOnStandby.open
+	if !x.inStandbyTx() || x.server[Standby].tx != pgwire.TxIdle {
+		return x.inStandbyTx()
 	}
 	for i := x.replay.done; i < len(x.replay.messages); i++ {
 		if m := &x.replay.messages[i]; m.beginsStandbyTx() || m.endsBatch() {
@@ -161,7 +167,7 @@ type retimedTx struct {
 // startMayMove reports whether the next message belongs to a transaction whose start time can change, or has changed,
 // because the transaction begins again on another server.
 func (x *exchange) startMayMove() bool {
-	return x.txOnStandby.open || x.input.batch.kind == batchBegins || x.cold.retimed.open || x.hasUnopenedTx()
+	return x.inStandbyTx() || x.input.batch.kind == batchBegins || x.cold.retimed.open || x.hasUnopenedTx()
 }
 
 // bindsRelativeTime reports whether a parameter in the body of a Bind message may be a time such as 'now'. Binary
@@ -213,6 +219,6 @@ func (x *exchange) failStandbyTx() {
 	x.env.NotePrimaryOnly(x.txOnStandby.first)
 	x.leaveStandby()
 	x.forgetTransaction(Standby)
-	x.writableCold().lostTx.set(txFailed, nil)
+	x.loseTx(nil)
 	x.failBatch(movedError())
 }

@@ -59,19 +59,12 @@ const nextStatement = "\n;"
 // afterReads holds the statements of rule 5. They take the server a quarter of the CPU time of checkIsolation's query.
 const afterReads = nextStatement + "SELECT" + nextStatement + "SHOW transaction_isolation"
 
-// hasUnopenedTx reports whether the client is in a transaction that no server has.
-func (x *exchange) hasUnopenedTx() bool { return x.cold.unopened.state != unopenedNone }
+// exists reports whether there is an unopened transaction.
+func (u *unopenedTx) exists() bool { return u.state != unopenedNone }
 
-// status returns the transaction status for a ReadyForQuery.
-func (u *unopenedTx) status() byte {
-	switch u.state {
-	case unopenedNone:
-		return pgwire.TxIdle
-	case unopenedFailed:
-		return pgwire.TxFailed
-	default:
-		return pgwire.TxInTransaction
-	}
+// is reports whether the transaction is unopened and in the given state.
+func (u *unopenedTx) is(state clientTx) bool {
+	return u.state != unopenedNone && clientTx(u.state) == state
 }
 
 // activeWithoutServer reports whether the client is in a transaction that has not begun on the primary, or has just
@@ -117,6 +110,7 @@ func (x *exchange) beginUnopened(m *message, base []byte, whole bool, rest []mes
 		return false
 	}
 	u.state = unopenedIdle
+	x.tx.beginUnopened()
 	x.env.StartTxClock()
 	return true
 }
@@ -146,7 +140,7 @@ func (c *Core) continueUnopened(base []byte) bool {
 // needs a server.
 func (x *exchange) controlUnopened(m *message, base []byte) (tag string) {
 	u, v := &x.cold.unopened, m.verdict
-	failed := u.state == unopenedFailed
+	failed := x.txIs(txUnopenedFailed)
 	switch {
 	case !v.ValidControl || v.Hint == lb.ToPrimary:
 		return ""
@@ -174,6 +168,7 @@ func (x *exchange) controlUnopened(m *message, base []byte) (tag string) {
 			return "RELEASE"
 		default:
 			u.sql, u.savepoints, u.state = u.sql[:named.end], u.savepoints[:i+1], unopenedIdle
+			x.tx.rollBackToSavepoint()
 			return "ROLLBACK"
 		}
 	}
@@ -183,6 +178,7 @@ func (x *exchange) controlUnopened(m *message, base []byte) (tag string) {
 func (x *exchange) endUnopened() {
 	u := &x.cold.unopened
 	u.state, u.answeredLast = unopenedNone, true
+	x.tx.endUnopened()
 	x.statements.forgetPortals()
 	if u.usedStandby {
 		x.env.TxLeftStandby(false)
@@ -226,14 +222,15 @@ func (x *exchange) proofHolds() bool {
 
 // readIsDoubtful reports whether rule 6 applies to the batch that is about to be sent to the primary.
 func (x *exchange) readIsDoubtful() bool {
-	return x.cold.unopened.state == unopenedReading && !x.proofHolds()
+	return x.txIs(txUnopenedRead) && !x.proofHolds()
 }
 
 // readOrOpen lets the queued batch run alone (rule 2), or opens the transaction for it (rules 4 and 5).
 func (x *exchange) readOrOpen() {
 	u := &x.cold.unopened
-	if first, alone := x.runsAlone(x.input.queued); alone && u.state != unopenedFailed {
-		if u.state = unopenedReading; u.first == nil {
+	if first, alone := x.runsAlone(x.input.queued); alone && !x.txIs(txUnopenedFailed) {
+		u.state = unopenedReading
+		if x.tx.beginRead(); u.first == nil {
 			u.first = first
 		}
 		return
@@ -244,7 +241,7 @@ func (x *exchange) readOrOpen() {
 
 // openTx puts the transaction's BEGIN and savepoints into the replay buffer, ahead of any read that waits there.
 func (x *exchange) openTx() {
-	u := &x.cold.unopened
+	u, failed := &x.cold.unopened, x.txIs(txUnopenedFailed)
 	if u.first != nil {
 		u.sql = append(u.sql, afterReads...)
 	}
@@ -257,18 +254,21 @@ func (x *exchange) openTx() {
 	for _, savepoint := range u.savepoints {
 		x.settings.trackTxCommand(savepoint.verdict, []byte("SAVEPOINT"))
 	}
-	r, failed := &x.txOnStandby, u.state == unopenedFailed
+	r := &x.txOnStandby
 	r.deferred, r.first, r.readOnStandby = true, u.first, u.usedStandby
 	r.failed, r.answered, r.hasState = failed, failed, failed
 	u.state = unopenedNone
+	x.tx.deferBegin()
 }
 
 // noteServerReady is called when the server in slot has completed a client batch, which has failed or not.
-func (u *unopenedTx) noteServerReady(slot Slot, failed bool) {
+func (x *exchange) noteServerReady(slot Slot, failed bool) {
+	u := &x.cold.unopened
 	u.answeredLast = false
-	if u.state != unopenedReading {
+	if !x.txIs(txUnopenedRead) {
 		return
 	}
+	x.tx.endRead(failed)
 	u.state, u.usedStandby = unopenedIdle, u.usedStandby || slot == Standby
 	if failed {
 		u.state = unopenedFailed

@@ -63,7 +63,7 @@ func (pl *router) beginsBalancedTx(m *message) bool {
 
 // mayBalanceTx reports whether nothing is in progress and the configuration lets a transaction start on a standby.
 func (x *exchange) mayBalanceTx(namesLevel bool) bool {
-	return x.env.BalancesTx(namesLevel) && x.busy() == None && !x.replay.pending && !x.txOnStandby.open && x.status() == pgwire.TxIdle &&
+	return x.env.BalancesTx(namesLevel) && x.busy() == None && !x.replay.pending && !x.inStandbyTx() && x.status() == pgwire.TxIdle &&
 		!x.server[Primary].unsynced
 }
 
@@ -124,10 +124,11 @@ func unmovable(queued []message) routing.Reason {
 
 // sendDeferredBegin sends the standby the BEGIN that the core has answered, if there is one.
 func (x *exchange) sendDeferredBegin() {
-	if !x.txOnStandby.deferred {
+	if !x.defersBegin() {
 		return
 	}
 	x.txOnStandby.deferred = false
+	x.tx.beginOnStandby()
 	s, m := x.server[Standby], x.replay.messages[0]
 	pending := s.pending()
 	x.send(Standby, &m, m.bytes(x.replay.buf), -1, true)
@@ -142,8 +143,9 @@ func (s *server) markResuming(skip int) {
 }
 
 // resumeOnPrimary completes the move of a transaction that may write, has failed or has changed a setting, after the primary has been
-// sent the statements that built its state. skip is the number of responses that were pending before them.
-func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int) {
+// sent the statements that built its state. skip is the number of responses that were pending before them. usedStandby
+// is true if a standby has run any part of the transaction.
+func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int, usedStandby bool) {
 	p := x.server[Primary]
 	p.markResuming(skip)
 	x.txCheckPending = x.txCheckPending || p.pending() > skip
@@ -155,7 +157,7 @@ func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int) {
 	}
 	// The replay buffer does not hold these two queries, so it could not repeat the move on another connection.
 	x.replay.incomplete = x.replay.incomplete || r.answered || r.failed
-	if r.mayWrite && (!r.deferred || r.parked || r.readOnStandby) {
+	if r.mayWrite && usedStandby {
 		x.env.TxLeftStandby(true)
 	}
 }
