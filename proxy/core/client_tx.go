@@ -75,22 +75,20 @@ func (t *clientTx) endLost() {
 }
 
 // hasUnopenedTx reports whether the client is in a transaction that needs no server yet.
-func (x *exchange) hasUnopenedTx() bool {
-	return agreed(x.cold.unopened.exists(), x.tx.unopened())
-}
+func (x *exchange) hasUnopenedTx() bool { return x.tx.unopened() }
 
 // inStandbyTx reports whether the client is in an opened transaction that has not needed the primary. standbyHasTx is
 // the same, but false while the core holds back the transaction's BEGIN, which defersBegin reports.
-func (x *exchange) inStandbyTx() bool  { return agreed(x.txOnStandby.open, x.tx.beforePrimary()) }
-func (x *exchange) standbyHasTx() bool { return x.txIs(txOnStandby) }
-func (x *exchange) defersBegin() bool  { return x.txIs(txDeferred) }
+func (x *exchange) inStandbyTx() bool  { return x.tx.beforePrimary() }
+func (x *exchange) standbyHasTx() bool { return x.tx == txOnStandby }
+func (x *exchange) defersBegin() bool  { return x.tx == txDeferred }
 
 // inLostTx reports whether the core answers the client's messages because their transaction is lost.
-func (x *exchange) inLostTx() bool { return agreed(x.cold.lostTx.open(), x.tx.lost()) }
+func (x *exchange) inLostTx() bool { return x.tx.lost() }
 
 // status returns the transaction status to use in a ReadyForQuery that the core generates.
 func (x *exchange) status() byte {
-	if x.txIs(txLost) {
+	if x.tx == txLost {
 		return pgwire.TxFailed
 	}
 	switch slot := x.txSlot(); {
@@ -98,29 +96,10 @@ func (x *exchange) status() byte {
 		return x.server[slot].tx
 	case x.txOnStandby.mayWrite || x.txOnStandby.parked || x.txMoving(): // no server has confirmed the BEGIN yet
 		return pgwire.TxInTransaction
-	case x.txIs(txUnopenedFailed):
+	case x.tx == txUnopenedFailed:
 		return pgwire.TxFailed
 	case x.hasUnopenedTx():
 		return pgwire.TxInTransaction
 	}
 	return pgwire.TxIdle
-}
-
-// txIs reports whether the separate fields say that the transaction is in the given state.
-func (x *exchange) txIs(state clientTx) bool {
-	r := &x.txOnStandby
-	is := r.open && (state == txDeferred && r.deferred || state == txOnStandby && !r.deferred) ||
-		state == txLost && x.cold.lostTx.failed() || x.cold.unopened.is(state)
-	return agreed(is, x.tx == state)
-}
-
-// txDisagrees is called if clientTx contradicts the separate fields. Only tests set it.
-var txDisagrees func()
-
-// agreed returns what the separate fields say, and compares it with what clientTx says.
-func agreed(byFields, byState bool) bool {
-	if byFields != byState && txDisagrees != nil {
-		txDisagrees()
-	}
-	return byFields
 }

@@ -1,20 +1,24 @@
 package core
 
-import (
-	"os"
-	"testing"
-)
+import "fmt"
 
-// TestMain makes every script, simulation and fuzzer compare clientTx with the separate fields whenever the core reads them.
-func TestMain(m *testing.M) {
-	txDisagrees = func() { panic("BUG: clientTx contradicts the separate fields") }
-	os.Exit(m.Run())
-}
-
-// checkTx compares all states after a call into the core.
+// checkTx panics unless the details that the state of the client's transaction relies on exist. The scripts and
+// simulations call it after each call into the core. The fuzzers do not, because their servers report any status.
 func (x *exchange) checkTx() {
-	for state := txUnopened; state <= txLost; state++ {
-		x.txIs(state)
+	ok := true
+	switch x.tx {
+	case txByPrimary:
+		ok = !x.txOnStandby.mayWrite && !x.txOnStandby.parked
+	case txUnopened, txUnopenedRead, txUnopenedFailed:
+		ok = x.cold.unopened.begin != nil && !x.txOnStandby.mayWrite
+	case txDeferred:
+		ok = len(x.replay.messages) > 0 && x.replay.messages[0].beginsStandbyTx() || x.txOnStandby.hasState
+	case txOnStandby:
+		ok = x.server[Standby].attached() || x.replay.pending || *x.phase == sessionClosed
+	case txLost, txLostEnded:
+		ok = x.cold != noColdState && !x.txOnStandby.mayWrite
 	}
-	x.inLostTx()
+	if !ok {
+		panic(fmt.Sprintf("BUG: the transaction is in state %d, which contradicts its details: %+v", x.tx, x.txOnStandby))
+	}
 }

@@ -125,6 +125,7 @@ type feed struct {
 
 // step performs one event and returns a description of the result.
 func (f *feed) step(t *testing.T, o byte) string {
+	f.arbitrary = true
 	size := int(o>>3) + 1
 	slot := None
 	switch o & 7 {
@@ -180,7 +181,7 @@ func (f *feed) inside(t *testing.T) string {
 	}
 	readOnly, first := c.exchange.txOnStandby, c.exchange.txOnStandby.first
 	readOnly.first = nil // the pointer differs between sessions
-	return fmt.Sprintf("%d queued, log %x %d told %t incomplete %t %d %d, read only %v, first %v",
+	return fmt.Sprintf("%d queued, log %x %d told %t incomplete %t %d %d, state %d, read only %v, first %v",
 		c.input.queuedLen, crc32.ChecksumIEEE(c.exchange.replay.buf), len(c.exchange.replay.messages), c.exchange.replay.resultSent, c.exchange.replay.incomplete, c.exchange.replay.forwarded.responses, c.exchange.replay.toSkip.responses,
-		readOnly, first)
+		c.exchange.tx, readOnly, first)
 }

@@ -10,27 +10,18 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// lostTx is the state of a session whose transaction was lost with its server. Until the client ends the
+// lostTx holds the details of a transaction that was lost with its server. Until the client ends the
 // transaction, the core responds in place of a server, and so needs no connection. It rejects all statements
 // except those that end the transaction.
 type lostTx struct {
-	state lostTxState
 	// unreported is the error that informs the client of the loss. It is nil if the client has been informed.
 	unreported []byte
 }
 
-type lostTxState uint8
-
-const (
-	lostTxNone   lostTxState = iota
-	lostTxFailed             // the client has not ended the lost transaction yet
-	lostTxEnded              // an Execute ended the transaction, and its batch is still open
-)
-
 // loseTx fails the client's transaction, which no server has. unreported is the error that the client has yet to
 // receive, or nil.
 func (x *exchange) loseTx(unreported []byte) {
-	x.writableCold().lostTx = lostTx{state: lostTxFailed, unreported: unreported}
+	x.writableCold().lostTx = lostTx{unreported: unreported}
 	x.tx.lose()
 }
 
@@ -43,11 +34,6 @@ func (x *exchange) noteLostTx(state txState) {
 	x.cold.lostTx = lostTx{}
 	x.tx.endLost()
 }
-
-// open reports whether a lost transaction is in progress, so that the core answers the client's messages in
-// place of a server. failed reports whether the client has yet to end that transaction.
-func (l *lostTx) open() bool   { return l.state != lostTxNone }
-func (l *lostTx) failed() bool { return l.state == lostTxFailed }
 
 // refuse returns the error for a message in the lost transaction. If the client has not been told of the loss
 // yet, it returns the error that does so. Otherwise it returns raw.
@@ -66,7 +52,6 @@ func (x *exchange) endLostTx(v *lb.Verdict) (failure []byte) {
 	if v.Effects&lb.EffectEnd == 0 || v.Effects&lb.EffectChain != 0 {
 		return l.refuse(proxyError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again"))
 	}
-	l.state = lostTxNone
 	x.tx.endLost()
 	if raw := l.refuse(nil); !v.Rollback {
 		return raw
@@ -77,15 +62,12 @@ func (x *exchange) endLostTx(v *lb.Verdict) (failure []byte) {
 // answerLostTx responds to a client message in place of a server. It returns false if the message must be
 // sent to a server instead. b is the message, or the start of a large message of n bytes.
 func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
-	l := &x.cold.lostTx
-	x.cold.unopened.forget()
 	taken := typ == pgwire.Sync || typ == pgwire.Flush
 	switch {
-	case x.txIs(txLost):
+	case x.tx == txLost:
 		x.statements.setSchema(x.sharing.Schema)
 		taken = x.answerInFailedTx(typ, b)
 	case typ != pgwire.Flush:
-		l.state = lostTxNone
 		if x.tx.endLost(); taken {
 			x.sendReady()
 		}
@@ -125,7 +107,6 @@ func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 		failure = l.refuse(proxyError(pgerrcode.ProtocolViolation, "the message has an invalid format or the wrong number of parameters"))
 	case m.runs():
 		if failure = x.endLostTx(v); failure == nil && typ == pgwire.Execute {
-			l.state = lostTxEnded
 			x.tx.endLostInBatch()
 		}
 	}

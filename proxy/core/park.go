@@ -29,7 +29,7 @@ func (c *Core) ParkTransaction(readCommitted bool) {
 func (x *exchange) park() {
 	r := &x.txOnStandby
 	x.leaveStandby()
-	r.deferred, r.parked, r.hasState = true, true, !x.replay.keepOnlyBegin()
+	r.parked, r.hasState = true, !x.replay.keepOnlyBegin()
 	x.tx.deferBegin()
 	// A read-only transaction with a result cannot leave its standby after an error, but it must if it cannot begin there.
 	r.answered = r.mayWrite || r.hasState

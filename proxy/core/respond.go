@@ -66,7 +66,6 @@ func (x *exchange) warnOf(raw []byte, detail string) {
 
 // sendReady sends the client a ReadyForQuery, to end a response that the core generated.
 func (x *exchange) sendReady() {
-	x.cold.unopened.abortRead()
 	x.tx.endRead(true) // the core itself ends a read only after an error
 	x.judgeSuspect(true)
 	x.endFailedBatch()

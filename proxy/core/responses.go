@@ -298,7 +298,6 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 		x.replay.batchAnswered()
 		if tx == pgwire.TxIdle {
 			if x.endStandbyTx(); x.replay.beginInFlight() {
-				x.txOnStandby.open = true
 				x.tx.beginOnStandby()
 			}
 			x.replay.trim()

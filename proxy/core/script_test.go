@@ -95,8 +95,9 @@ type play struct {
 	statements *Statements
 	returned   *ConnState // state of the connection that was released last
 
-	draining bool
-	singly   bool // pass the core one message at a time
+	draining  bool
+	arbitrary bool // the servers send what PostgreSQL never would
+	singly    bool // pass the core one message at a time
 }
 
 func newPlay(t testing.TB) *play {
@@ -314,7 +315,9 @@ func (p *play) piece(b []byte, left int) int {
 
 // take collects the outputs of one call into the core.
 func (p *play) take(input []byte) {
-	p.core.exchange.checkTx()
+	if !p.arbitrary {
+		p.core.exchange.checkTx()
+	}
 	outs := [...]*Output{p.core.ToClient(), p.core.ToServer(Primary), p.core.ToServer(Standby)}
 	for i, out := range outs {
 		for _, piece := range out.Take(nil, input) {

@@ -10,10 +10,9 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// standbyTransaction is the state of a transaction that has not needed the primary. The core uses it to decide
+// standbyTransaction holds the details of a transaction that has not needed the primary. The core uses it to decide
 // whether the transaction can still move there.
 type standbyTransaction struct {
-	open       bool        // BEGIN was sent or deferred
 	answered   bool        // the client has received a query result in this transaction
 	snapshot   bool        // all queries use one snapshot (REPEATABLE READ)
 	suspended  bool        // the client may fetch more rows from an open portal
@@ -26,7 +25,6 @@ type standbyTransaction struct {
 	clocked bool
 
 	failed   bool // the client knows that the transaction has failed
-	deferred bool // the client's BEGIN has been answered, but no server has the transaction
 	parked   bool // the transaction has been parked at least once (park.go)
 	hasState bool // it was parked with savepoints or settings, or opened after an error; only a move restores these
 
@@ -40,7 +38,7 @@ type standbyTransaction struct {
 func (r *standbyTransaction) note(m *message) {
 	v := m.verdict
 	if m.beginsStandbyTx() {
-		r.open, r.snapshot, r.mayWrite = true, v.Effects&lb.EffectIsolation != 0, m.beginsBalanced
+		r.snapshot, r.mayWrite = v.Effects&lb.EffectIsolation != 0, m.beginsBalanced
 	}
 	r.usesTime = r.usesTime || m.usesClock()
 	if v != nil {

@@ -23,9 +23,8 @@ import (
 //  6. A read that a schema change has turned into a write would commit. So the transaction is also opened if the schema
 //     changes while the read waits for the primary, or if a standby has refused the read.
 
-// unopenedTx is a transaction of the client that no server has.
+// unopenedTx holds the details of an unopened transaction.
 type unopenedTx struct {
-	state       unopenedState
 	readsAlone  bool // the default isolation level allows rule 2
 	usedStandby bool
 	// answeredLast is true if the core has ended such a transaction, and no server has completed a batch since.
@@ -35,15 +34,6 @@ type unopenedTx struct {
 	sql          []byte      // the BEGIN and the savepoints as one query string
 	savepoints   []unopenedSavepoint
 }
-
-type unopenedState uint8
-
-const (
-	unopenedNone    unopenedState = iota // the session has no unopened transaction
-	unopenedIdle                         // between two batches
-	unopenedReading                      // a batch runs under rule 2
-	unopenedFailed
-)
 
 type unopenedSavepoint struct {
 	verdict    *lb.Verdict
@@ -58,14 +48,6 @@ const nextStatement = "\n;"
 
 // afterReads holds the statements of rule 5. They take the server a quarter of the CPU time of checkIsolation's query.
 const afterReads = nextStatement + "SELECT" + nextStatement + "SHOW transaction_isolation"
-
-// exists reports whether there is an unopened transaction.
-func (u *unopenedTx) exists() bool { return u.state != unopenedNone }
-
-// is reports whether the transaction is unopened and in the given state.
-func (u *unopenedTx) is(state clientTx) bool {
-	return u.state != unopenedNone && clientTx(u.state) == state
-}
 
 // activeWithoutServer reports whether the client is in a transaction that has not begun on the primary, or has just
 // ended an unopened one. A server then overestimates how long the session has been idle.
@@ -109,7 +91,6 @@ func (x *exchange) beginUnopened(m *message, base []byte, whole bool, rest []mes
 	if _, alone := x.runsAlone(rest); !whole && !alone {
 		return false
 	}
-	u.state = unopenedIdle
 	x.tx.beginUnopened()
 	x.env.StartTxClock()
 	return true
@@ -140,7 +121,7 @@ func (c *Core) continueUnopened(base []byte) bool {
 // needs a server.
 func (x *exchange) controlUnopened(m *message, base []byte) (tag string) {
 	u, v := &x.cold.unopened, m.verdict
-	failed := x.txIs(txUnopenedFailed)
+	failed := x.tx == txUnopenedFailed
 	switch {
 	case !v.ValidControl || v.Hint == lb.ToPrimary:
 		return ""
@@ -167,7 +148,7 @@ func (x *exchange) controlUnopened(m *message, base []byte) (tag string) {
 			u.sql, u.savepoints = u.sql[:named.start], u.savepoints[:i]
 			return "RELEASE"
 		default:
-			u.sql, u.savepoints, u.state = u.sql[:named.end], u.savepoints[:i+1], unopenedIdle
+			u.sql, u.savepoints = u.sql[:named.end], u.savepoints[:i+1]
 			x.tx.rollBackToSavepoint()
 			return "ROLLBACK"
 		}
@@ -177,7 +158,7 @@ func (x *exchange) controlUnopened(m *message, base []byte) (tag string) {
 
 func (x *exchange) endUnopened() {
 	u := &x.cold.unopened
-	u.state, u.answeredLast = unopenedNone, true
+	u.answeredLast = true
 	x.tx.endUnopened()
 	x.statements.forgetPortals()
 	if u.usedStandby {
@@ -222,14 +203,13 @@ func (x *exchange) proofHolds() bool {
 
 // readIsDoubtful reports whether rule 6 applies to the batch that is about to be sent to the primary.
 func (x *exchange) readIsDoubtful() bool {
-	return x.txIs(txUnopenedRead) && !x.proofHolds()
+	return x.tx == txUnopenedRead && !x.proofHolds()
 }
 
 // readOrOpen lets the queued batch run alone (rule 2), or opens the transaction for it (rules 4 and 5).
 func (x *exchange) readOrOpen() {
 	u := &x.cold.unopened
-	if first, alone := x.runsAlone(x.input.queued); alone && !x.txIs(txUnopenedFailed) {
-		u.state = unopenedReading
+	if first, alone := x.runsAlone(x.input.queued); alone && x.tx != txUnopenedFailed {
 		if x.tx.beginRead(); u.first == nil {
 			u.first = first
 		}
@@ -241,7 +221,7 @@ func (x *exchange) readOrOpen() {
 
 // openTx puts the transaction's BEGIN and savepoints into the replay buffer, ahead of any read that waits there.
 func (x *exchange) openTx() {
-	u, failed := &x.cold.unopened, x.txIs(txUnopenedFailed)
+	u, failed := &x.cold.unopened, x.tx == txUnopenedFailed
 	if u.first != nil {
 		u.sql = append(u.sql, afterReads...)
 	}
@@ -255,9 +235,8 @@ func (x *exchange) openTx() {
 		x.settings.trackTxCommand(savepoint.verdict, []byte("SAVEPOINT"))
 	}
 	r := &x.txOnStandby
-	r.deferred, r.first, r.readOnStandby = true, u.first, u.usedStandby
+	r.first, r.readOnStandby = u.first, u.usedStandby
 	r.failed, r.answered, r.hasState = failed, failed, failed
-	u.state = unopenedNone
 	x.tx.deferBegin()
 }
 
@@ -265,25 +244,9 @@ func (x *exchange) openTx() {
 func (x *exchange) noteServerReady(slot Slot, failed bool) {
 	u := &x.cold.unopened
 	u.answeredLast = false
-	if !x.txIs(txUnopenedRead) {
-		return
-	}
+	u.usedStandby = u.usedStandby || x.tx == txUnopenedRead && slot == Standby
 	x.tx.endRead(failed)
-	u.state, u.usedStandby = unopenedIdle, u.usedStandby || slot == Standby
-	if failed {
-		u.state = unopenedFailed
-	}
 }
-
-// abortRead fails the transaction if a read is running, because the core itself ends a read only after an error.
-func (u *unopenedTx) abortRead() {
-	if u.state == unopenedReading {
-		u.state = unopenedFailed
-	}
-}
-
-// forget drops the transaction.
-func (u *unopenedTx) forget() { u.state = unopenedNone }
 
 // refusesLevel is called with each row of the statements that begin a transaction again on the primary. It reports whether
 // the row shows a level above READ COMMITTED (rule 5). The client's retry then does not read alone.

@@ -127,7 +127,6 @@ func (x *exchange) sendDeferredBegin() {
 	if !x.defersBegin() {
 		return
 	}
-	x.txOnStandby.deferred = false
 	x.tx.beginOnStandby()
 	s, m := x.server[Standby], x.replay.messages[0]
 	pending := s.pending()
