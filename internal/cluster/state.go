@@ -66,16 +66,18 @@ const (
 	Release130 = 11
 	// Release140 is the level of release 1.4.0. It adds the problem not_ready, and records crashes and emptied unlogged tables.
 	Release140 = 12
-	// Release150 is the level of release 1.5.0. Every new field, kind or value, and every change to the result
-	// of Apply, requires it, because the lower levels are released.
+	// Release150 is the level of release 1.5.0.
 	Release150 = 13
+	// Release160 is the level of release 1.6.0. Every new field, kind or value, and every change to the result
+	// of Apply, requires it, because the lower levels are released.
+	Release160 = 14
 	// MinFormat is the lowest format level at which a cluster serves. A new leader and a takeover raise a lower level at
 	// once, so only this package knows the rules of lower levels.
 	MinFormat = Release150
 	// Format is the highest format level that this version can read. Use it only to reject newer data and to
 	// report a member's level. To test whether a feature is available, compare with the constant of the
 	// release that introduced it, because Format grows with later releases.
-	Format = Release150
+	Format = Release160
 )
 
 // State is the cluster state that Raft replicates. It is immutable. Apply returns a new State for every
