@@ -48,10 +48,10 @@ func TestPriorityAwaitsCatchUp(t *testing.T) {
 		return "complete"
 	}, []opCase{
 		{"the standby fetches WAL", needed.after(time.Hour), "awaited"},
-		{"it has all WAL and has detached", needed.server("h2", "standby detached end=200"), "complete"},
+		{"the standby has all WAL and has detached", needed.server("h2", "standby detached end=200"), "complete"},
 		{"it has not detached", needed.server("h2", "standby end=200"), "awaited"},
 		{"it has detached with less WAL", needed.server("h2", "standby detached"), "awaited"},
-		{"it has all WAL, but is frozen", needed.server("h2", "standby detached end=200 frozen=20"), "ended"},
+		{"the standby has all WAL, but is frozen", needed.server("h2", "standby detached end=200 frozen=20"), "ended"},
 		{"its agent has yet to report to a new leader", needed.elected("h2"), "awaited"},
 		{"the source is down", needed.server("h3", "stopped"), "ended"},
 		{"the source is detached", needed.operator("detach h3"), "ended"},

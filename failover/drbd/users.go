@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/prometheus/procfs"
+
 	"github.com/pgproxy/pgproxy/internal/host/volumes"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 )
@@ -43,8 +45,8 @@ func processesUsing(mount string, except []string) string {
 		}
 		dir := fmt.Sprint("/proc/", pid)
 		links, _ := filepath.Glob(dir + "/fd/*")
-		mapped, _ := os.ReadFile(dir + "/maps") // Each line ends with the path of its file.
-		if !slices.ContainsFunc(append(links, dir+"/cwd", dir+"/root", dir+"/exe"), inMount) && !strings.Contains(string(mapped), " "+mount+"/") {
+		mapped := slices.ContainsFunc(pgproc.Maps(pid), func(m *procfs.ProcMap) bool { return strings.HasPrefix(m.Pathname, mount+"/") })
+		if !slices.ContainsFunc(append(links, dir+"/cwd", dir+"/root", dir+"/exe"), inMount) && !mapped {
 			continue
 		}
 		if name := pgproc.Stat(pid).Comm; name != "" && len(names) < maxNamed {

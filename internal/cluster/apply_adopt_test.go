@@ -48,7 +48,7 @@ func TestAdoptionDuringAnOperation(t *testing.T) {
 		"the candidate on a new timeline":            {promoting, cmdAdopt("h2", 4), true},
 		"the candidate on the old timeline":          {promoting, cmdAdopt("h2", 3), false},
 		"another standby on a new timeline":          {promoting, cmdAdopt("h3", 4), false},
-		"the old primary beside a candidate":         {promoting, cmdAdopt("h1", 3), false},
+		"the old primary next to a candidate":        {promoting, cmdAdopt("h1", 3), false},
 		"the old primary as the candidate":           {promotingOld, cmdAdopt("h1", 3), true},
 		"that candidate on an earlier timeline":      {promotingOld, cmdAdopt("h1", 2), false},
 		"the old primary after a failed switchover":  {restarting, cmdAdopt("h1", 3), true},

@@ -57,7 +57,7 @@ func TestNextGuarantee(t *testing.T) {
 		{"no commit was seen to wait", by("h3"), GuaranteeView{Primary: true, Own: true, Setting: second, Senders: []Sender{h2, counts(h3, 200)}}, "test"},
 		{"one was seen with the old setting", by("h3"), GuaranteeView{Primary: true, Own: true, Setting: second, Senders: []Sender{h2, counts(h3, 200)}, Tested: TestWrite{8, 200}}, "test"},
 		{"it lacks what was acknowledged without it", by("h3"), GuaranteeView{Primary: true, Own: true, Setting: second, Senders: []Sender{h2, counts(h3, 199)}, Tested: TestWrite{9, 200}}, "nothing"},
-		{"it has all", by("h3"), GuaranteeView{Primary: true, Own: true, Setting: second, Senders: []Sender{h2, counts(h3, 200)}, Tested: TestWrite{9, 200}}, "in force 9"},
+		{"the standby has all WAL", by("h3"), GuaranteeView{Primary: true, Own: true, Setting: second, Senders: []Sender{h2, counts(h3, 200)}, Tested: TestWrite{9, 200}}, "in force 9"},
 		{"something else streams under its name", by("h3"), GuaranteeView{Primary: true, Own: true, Setting: second, Senders: []Sender{{Name: "h3", Streams: true, Priority: 1, Flush: 200}}, Tested: TestWrite{9, 200}}, "nothing"},
 		{"somebody else has changed it", by("h3"), GuaranteeView{Primary: true, Own: true, Senders: []Sender{h2, h3}, Tested: TestWrite{9, 200}}, "put back " + second},
 		{"commits are to wait for nobody", by(), GuaranteeView{Primary: true, Own: true, Setting: second}, "set "},

@@ -37,6 +37,9 @@ func IO(pid int) procfs.ProcIO { return read(pid, procfs.Proc.IO) }
 // process that has exited.
 func Args(pid int) []string { return read(pid, procfs.Proc.CmdLine) }
 
+// Maps returns the memory mappings of a process (proc_pid_maps(5)). It returns nil if they are unknown.
+func Maps(pid int) []*procfs.ProcMap { return read(pid, procfs.Proc.ProcMaps) }
+
 // Title returns Args as one line. PostgreSQL's child processes replace it with a text such as "postgres: checkpointer".
 func Title(pid int) string { return strings.TrimSpace(strings.Join(Args(pid), " ")) }
 

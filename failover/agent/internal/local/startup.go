@@ -204,6 +204,7 @@ func debianStartup(configFile, dataDir string) (Startup, error) {
 // postmaster pid. known describes the previous start or is nil, and is the result if the process cannot be read.
 // passfile is the agent's password file.
 func ReadStartup(pid int, known *Startup, passfile string) *Startup {
+	// procfs is not used here, because it drops empty arguments at the end, as in postgres -k ''.
 	environ, err1 := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
 	command, err2 := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	if err1 != nil || err2 != nil || len(command) == 0 {

@@ -2,12 +2,11 @@ package update
 
 import (
 	"context"
-	"fmt"
-	"os"
 	"sync/atomic"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgproc"
 	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
@@ -71,8 +70,7 @@ func (k *Keeper) Run(ctx context.Context) {
 		if k.deps.Replaced() {
 			k.follow(ctx, &f)
 		} else if time.Since(f.checked) >= checkInterval {
-			maps, _ := os.ReadFile(fmt.Sprintf("/proc/%d/maps", f.pid)) // The server may be stopped.
-			f = findings{pid: f.pid, limits: f.limits, libraries: oldLibraries(string(maps)), checked: time.Now()}
+			f = findings{pid: f.pid, limits: f.limits, libraries: oldLibraries(pgproc.Maps(f.pid)), checked: time.Now()}
 		}
 		k.latest.Store(new(f))
 	}

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/prometheus/procfs"
 )
 
 // deleted ends the path of an unlinked file in /proc (proc_pid_exe(5)).
@@ -25,12 +27,12 @@ func Replaced(pid int) bool {
 	return !os.SameFile(running, installed)
 }
 
-// oldLibraries returns the sorted names of the unlinked libraries in the text of /proc/PID/maps. Shared memory is
+// oldLibraries returns the sorted names of the unlinked libraries among the mappings of a process. Shared memory is
 // unlinked too, but is not executable.
-func oldLibraries(maps string) (names []string) {
-	for line := range strings.Lines(maps) {
-		line, unlinked := strings.CutSuffix(line, deleted+"\n")
-		if name := filepath.Base(line); unlinked && strings.Contains(line, " r-xp ") && strings.Contains(name, ".so") {
+func oldLibraries(maps []*procfs.ProcMap) (names []string) {
+	for _, m := range maps {
+		path, unlinked := strings.CutSuffix(m.Pathname, deleted)
+		if name := filepath.Base(path); unlinked && m.Perms.Execute && strings.Contains(name, ".so") {
 			names = append(names, name)
 		}
 	}

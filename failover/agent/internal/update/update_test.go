@@ -84,12 +84,14 @@ func TestReplaced(t *testing.T) {
 }
 
 func TestOldLibraries(t *testing.T) {
-	got := oldLibraries(`10-20 r-xp 00000000 fe:00 11    /usr/lib/postgresql/15/bin/postgres (deleted)
-20-30 rw-s 00000000 00:01 12    /dev/zero (deleted)
-30-40 r--p 00000000 fe:00 13    /etc/ld.so.cache (deleted)
-40-50 r-xp 0001f000 fe:00 14    /usr/lib/libssl.so.3 (deleted)
-50-60 r-xp 0001f000 fe:00 15    /usr/lib/libc.so.6
-`)
+	code, data := &procfs.ProcMapPermissions{Execute: true}, &procfs.ProcMapPermissions{}
+	got := oldLibraries([]*procfs.ProcMap{
+		{Perms: code, Pathname: "/usr/lib/postgresql/15/bin/postgres (deleted)"},
+		{Perms: data, Pathname: "/dev/zero (deleted)"},
+		{Perms: data, Pathname: "/etc/ld.so.cache (deleted)"},
+		{Perms: code, Pathname: "/usr/lib/libssl.so.3 (deleted)"},
+		{Perms: code, Pathname: "/usr/lib/libc.so.6"},
+	})
 	if want := []string{"libssl.so.3"}; !slices.Equal(got, want) {
 		t.Errorf("oldLibraries = %q, want %q", got, want)
 	}

@@ -72,7 +72,7 @@ func Controller(path string) Owner {
 	return Owner{}
 }
 
-// Beside returns who creates or renames dir, or a directory next to it, for this user. That is root only if the user
+// Beside returns the user that creates or renames dir, or a directory next to it, for this user. That is root only if the user
 // cannot redirect dir, and either owns it already or root has named it.
 func (o Owner) Beside(ctx context.Context, dir string, namedByRoot bool) Owner {
 	target := Resolved(dir)

@@ -93,8 +93,10 @@ func findWriter(places []place) (string, error) {
 	pids, err := pgproc.All()
 	for _, pid := range pids {
 		process := "/proc/" + strconv.Itoa(pid)
-		line, _ := os.ReadFile(process + "/cmdline") // The process may have exited.
-		args := strings.Split(string(line), "\x00")
+		args := pgproc.Args(pid)
+		if len(args) == 0 { // The process has exited, or is a thread of the kernel.
+			continue
+		}
 		program := filepath.Base(args[0])
 		if script := slices.IndexFunc(args[1:], filepath.IsAbs); script >= 0 && strings.HasPrefix(program, "python") {
 			program = filepath.Base(args[1+script])
