@@ -217,6 +217,7 @@ func TestUnusableIsNotReplacedInTurn(t *testing.T) {
 		{"the last change was a switchover", func(c *threeHosts) { last(c).Kind = cluster.Switchover }, "promote NODE"},
 		{"it was no operation of pgproxy", func(c *threeHosts) { last(c).Kind = cluster.OperationUnknown }, ""},
 		{"it followed a crash", func(c *threeHosts) { last(c).Cause.Code = cause.NoProcess }, ""},
+		{"an early release has stored its cause as text", func(c *threeHosts) { last(c).Cause, last(c).Reason = nil, "cannot write: its disk is full" }, "promote NODE"},
 		{"it was ten minutes ago", func(c *threeHosts) { last(c).At = c.ago(10 * time.Minute) }, ""},
 	})
 	givenUpTwice := func(p *pass) bool { return p.whyNotReplaced(p.state.Backend("h1"), nil, nil).Is(cause.GivenUpTwice) }
