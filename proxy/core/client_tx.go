@@ -8,7 +8,8 @@ type clientTx uint8
 
 const (
 	// txByPrimary means that the core adds nothing to what the primary says. The client has no transaction, or its BEGIN
-	// has been sent to the primary, whose ReadyForQuery has the status (server.tx).
+	// has been sent to the primary, whose ReadyForQuery has the status (server.tx). The package comment says why this is
+	// one state.
 	txByPrimary clientTx = iota
 
 	txUnopened       // no server has the transaction, and no batch is running (unopened_tx.go)
@@ -17,6 +18,7 @@ const (
 
 	txDeferred  // no server has the transaction, but the replay buffer has its BEGIN (until_write.go, park.go)
 	txOnStandby // its BEGIN has been sent to a standby (standby_tx.go)
+	txMoving    // its earlier statements have been sent to the primary, which has yet to complete a client batch (replay.go)
 
 	txLost      // the transaction has failed without a server, and the client has yet to end it (lost_tx.go)
 	txLostEnded // an Execute has ended such a transaction, and its batch is still open
@@ -53,10 +55,20 @@ func (t *clientTx) deferBegin() { *t = txDeferred }
 // beginOnStandby is called when BEGIN is sent to a standby.
 func (t *clientTx) beginOnStandby() { *t = txOnStandby }
 
-// endStandbyPart is called when a transaction that has not needed the primary ends, moves there or is given up. It does
-// nothing in other states.
+// endStandbyPart is called when a transaction that the primary has not taken over ends or is given up, and before the
+// replay buffer is sent. It does nothing in other states.
 func (t *clientTx) endStandbyPart() {
-	if t.beforePrimary() {
+	if t.beforePrimary() || *t == txMoving {
+		*t = txByPrimary
+	}
+}
+
+// beginMove is called when statements of the transaction that the client knows as completed are sent to the primary.
+func (t *clientTx) beginMove() { *t = txMoving }
+
+// endMove is called when the primary has completed a client batch. It does nothing unless the transaction is moving.
+func (t *clientTx) endMove() {
+	if *t == txMoving {
 		*t = txByPrimary
 	}
 }
@@ -82,6 +94,9 @@ func (x *exchange) hasUnopenedTx() bool { return x.tx.unopened() }
 func (x *exchange) inStandbyTx() bool  { return x.tx.beforePrimary() }
 func (x *exchange) standbyHasTx() bool { return x.tx == txOnStandby }
 func (x *exchange) defersBegin() bool  { return x.tx == txDeferred }
+
+// txMoving reports whether the transaction is in the middle of its move to the primary.
+func (x *exchange) txMoving() bool { return x.tx == txMoving }
 
 // inLostTx reports whether the core answers the client's messages because their transaction is lost.
 func (x *exchange) inLostTx() bool { return x.tx.lost() }

@@ -8,7 +8,10 @@ func (x *exchange) checkTx() {
 	ok := true
 	switch x.tx {
 	case txByPrimary:
-		ok = !x.txOnStandby.mayWrite && !x.txOnStandby.parked
+		ok = !x.txOnStandby.mayWrite && !x.txOnStandby.parked && (x.replay.slot != Primary || x.replay.incomplete || len(x.replay.answered()) == 0)
+	case txMoving:
+		ok = (x.server[Primary].attached() || x.replay.pending || *x.phase == sessionClosed) && x.replay.slot == Primary &&
+			(x.replay.incomplete || len(x.replay.answered()) > 0)
 	case txUnopened, txUnopenedRead, txUnopenedFailed:
 		ok = x.cold.unopened.begin != nil && !x.txOnStandby.mayWrite
 	case txDeferred:

@@ -66,12 +66,24 @@
 //	 +------------------------------+
 //	         beginOnStandby
 //
+//	                           beginMove            endMove
+//	txDeferred or txOnStandby ----------> txMoving --------> txByPrimary
+//
 //	           lose          endLostInBatch               endLost
 //	any state ------> txLost --------------> txLostEnded ---------> txByPrimary
 //
-// deferBegin also leads from the other two unopened states, endUnopened from txUnopenedFailed, and endLost from txLost. A
-// transaction moves to the primary with endStandbyPart. From then on, as for one that began there, the primary's
-// ReadyForQuery is the authority, and the replay buffer covers the time until the first one arrives (txMoving).
+// deferBegin also leads from the other two unopened states, endUnopened from txUnopenedFailed, endStandbyPart from
+// txMoving, and endLost from txLost. A transaction whose BEGIN is still unanswered does not move: it begins again on the
+// primary, after endStandbyPart.
+//
+// Two facts are not part of this value:
+//
+//   - In txByPrimary, the primary's last ReadyForQuery (server.tx) says whether a transaction is open or has failed. Any
+//     query string or procedure can change that, so the core could only copy it. The connection needs the status
+//     itself, because internal queries open transactions too.
+//   - missedContext describes what the client believes after pgproxy has failed a batch. That can happen in every
+//     state and outside a transaction, and a missed Parse matters after the transaction has ended. Its one effect
+//     on the transaction is the transition lose.
 //
 // # Structure
 //

@@ -252,7 +252,9 @@ func (x *exchange) sendReplayBuffer() {
 	if moved.answered && moved.usesTime {
 		x.writableCold().retimed = retimedTx{open: true, first: moved.first}
 	}
-	x.endStandbyTx()
+	if x.endStandbyTx(); len(replay.answered()) > 0 {
+		x.tx.beginMove()
+	}
 	replay.pending, replay.resultSent, replay.toSkip, replay.slot = false, false, replay.forwarded, Primary
 	p.beginProof(x.sharing.Proof)
 	skip := p.pending()
@@ -422,11 +424,6 @@ func (x *exchange) recordOnPrimary(m *message, b []byte) {
 func (l *replayBuffer) beginInFlight() bool {
 	return slices.ContainsFunc(l.messages[l.done:], func(m message) bool { return m.beginsStandbyTx() })
 }
-
-// txMoving reports whether a transaction is in the middle of moving from the standby to the
-// primary. Its earlier statements have been sent to the primary, which has not completed a new client batch
-// yet.
-func (x *exchange) txMoving() bool { return x.replay.slot == Primary && x.replay.from < x.replay.done }
 
 // resultSent reports whether the client has received a row or an error of the oldest unanswered batch.
 func (x *exchange) resultSent() bool { return x.replay.resultSent }

@@ -285,6 +285,7 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 	}
 	x.settings.noteError(false)
 	if slot == Primary {
+		x.tx.endMove()
 		x.server[Primary].reportWrites(x.env)
 		x.replay.primaryAnswered(x.server[Primary].clientPending == 0 && !(x.input.batch.open && x.input.batch.state == batchOnPrimary))
 	}
