@@ -276,9 +276,6 @@ const (
 	// EffectIsolation accompanies EffectBegin or EffectSetLocal if the isolation level may be other than READ
 	// COMMITTED.
 	EffectIsolation
-	// EffectDatabase marks CREATE, ALTER and DROP DATABASE. Some forms of these fail if other sessions are
-	// connected to the database.
-	EffectDatabase
 	// EffectUnknownInSession means that the session's prepared statements and settings are unknown after the
 	// query. Typically the query string has several statements, and the verdict cannot describe how one of
 	// them changes that state.
@@ -323,7 +320,7 @@ const (
 var effectNames = []string{
 	"begin", "read-only", "end", "chain", "savepoint", "set", "set-local", "reset-all",
 	"discard-all", "may-change-state", "survives-reset", "temp", "listen", "prepare", "execute",
-	"deallocate", "ddl", "with-hold", "session-lock", "copy-in", "isolation", "database",
+	"deallocate", "ddl", "with-hold", "session-lock", "copy-in", "isolation",
 	"unknown-in-session", "custom", "set-config", "call", "last-value", "unpin", "to-default", "lock-table",
 }
 

@@ -106,9 +106,6 @@ func (p *classification) statement(st statement) {
 	case "call":
 		p.call(st)
 	case "create":
-		if st.at(1).is("database") {
-			p.effects |= EffectDatabase
-		}
 		p.create(st)
 	case "alter", "drop", "import":
 		p.effects |= EffectDDL
@@ -116,9 +113,6 @@ func (p *classification) statement(st statement) {
 			p.effects |= EffectUnpin
 		}
 		p.noteAttachedSettings(st)
-		if st.at(1).is("database") {
-			p.effects |= EffectDatabase
-		}
 		p.scan(st, false)
 	default:
 		p.scan(st, false)
