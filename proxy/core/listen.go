@@ -163,6 +163,9 @@ func (c *Core) ChannelsJoined(ok bool) {
 	if !l.joining || c.phase == sessionClosed {
 		return
 	}
+	if c.settings.pinned(pinListen) && len(Without(l.wanted, l.shared)) > 0 {
+		c.settings.voidCounts(pinListen) // the count leaves out the shared channels
+	}
 	if l.joined(ok); ok {
 		c.settings.clearOwnListen()
 		c.settings.recheck(pinListen)

@@ -98,7 +98,10 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 		s.markDirty(connUnusable)
 	}
 	if v.Effects&(lb.EffectUnpin|lb.EffectTemp|lb.EffectListen|lb.EffectSessionLock|lb.EffectWithHold) != 0 {
-		own.recheckPins = own.recheckPins || v.Effects&lb.EffectUnpin != 0
+		if v.Effects&lb.EffectUnpin != 0 {
+			own.recheckPins = true
+			own.noteRemoval(v)
+		}
 		if v.Effects&lb.EffectListen != 0 {
 			s.residue |= residueAny
 		}
@@ -140,7 +143,10 @@ func (own *settings) scheduleStateQuery(s *server, v *lb.Verdict) {
 		return
 	}
 	own.querySettings(v.AskedSettings...)
-	own.query.pins = own.query.pins || !v.OnlySettings
+	if !v.OnlySettings {
+		own.query.pins = true
+		own.voidCounts(pinBound)
+	}
 }
 
 // maxQueriedSettings limits the number of settings that the core fetches from the server in one query.
@@ -339,6 +345,7 @@ func (own *settings) dropLostPins(undone bool) pin {
 		lost &= own.pinsBeforeTx | pinLock
 	}
 	own.pins &^= pinBound
+	own.voidCounts(pinBound)
 	return lost
 }
 

@@ -92,7 +92,7 @@ func (c *Core) releaseIdle() {
 		// Ask the server which pins still apply. Otherwise a lost connection would end the session because of
 		// a lock that the session has already released.
 		if c.settings.canRecheckPins() && c.phase == sessionOpen && c.releasable(Primary) {
-			c.settings.sendStateQuery(c.exchange.conn(Primary), queryPins)
+			c.settings.sendStateQuery(c.exchange.conn(Primary), c.settings.pinsQuery())
 		}
 		c.sweepIdle(Primary)
 		c.sweepIdle(Standby)
@@ -132,7 +132,7 @@ func (c *Core) cleanUp(slot Slot) bool {
 	s := c.exchange.conn(slot)
 	if slot == Primary && c.settings.pinned(pinBound) {
 		if !c.settings.pinned(pinUnknown | pinUnclassified) {
-			c.settings.sendStateQuery(c.exchange.conn(Primary), c.rare.listens.excludeShared(queryPins))
+			c.settings.sendStateQuery(c.exchange.conn(Primary), c.rare.listens.excludeShared(c.settings.pinsQuery()))
 		}
 		return true
 	}

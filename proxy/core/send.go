@@ -120,6 +120,8 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 		if m.stmt {
 			e.named, e.name, e.prevVersion = true, m.name, s.version(m.name)
 			s.setVersion(m.name, 0)
+		} else if m.namesPortal {
+			x.settings.lowerCounts(pinCursor, 1)
 		}
 	case pgwire.Execute:
 		e.verdict, e.st, e.setter = m.verdict, m.st, m.setter

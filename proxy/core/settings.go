@@ -74,7 +74,8 @@ type rareSettings struct {
 	config   []byte   // last DataRow returned by a set_config query
 	plan     []byte   // cached result of planKey; nil if it must be computed
 	// query describes what the next internal query for the session's state must fetch.
-	query stateQuery
+	query  stateQuery
+	counts pinCounts
 	// unchanged caches the values of settings that the server reported as unchanged since login.
 	unchanged map[string]string
 	// unclassified holds the statements that called unknown functions. They are classified again after the

@@ -32,9 +32,15 @@ type stateQuery struct {
 const queryPins = "SELECT pg_catalog.concat_ws(' '" +
 	", CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass" +
 	" AND refobjid = pg_catalog.pg_my_temp_schema()) THEN 'temporary' END" +
-	", CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_listening_channels()) THEN 'listen' END" +
-	", CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE is_holdable) THEN 'cursor' END" +
-	", CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_locks WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid()) THEN 'lock' END)"
+	", CASE WHEN EXISTS (SELECT " + fromChannels + ") THEN 'listen' END" +
+	", CASE WHEN EXISTS (SELECT " + fromCursors + ") THEN 'cursor' END" +
+	", CASE WHEN EXISTS (SELECT " + fromLocks + ") THEN 'lock' END)"
+
+const (
+	fromChannels = "FROM pg_catalog.pg_listening_channels()"
+	fromCursors  = "FROM pg_catalog.pg_cursors WHERE is_holdable"
+	fromLocks    = "FROM pg_catalog.pg_locks WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid()"
+)
 
 // queryChanged is a result column that lists the settings whose values differ from their login values, except
 // custom settings. Settings that the session is not allowed to change are followed by deniedMark.
@@ -53,7 +59,7 @@ const queryChanged = ", (SELECT pg_catalog.concat_ws(' '" +
 const deniedMark = "!"
 
 // sendStateQuery asks the primary for the session's pins and for the settings that may have changed. pins is
-// the SELECT that fetches the pins: queryPins or a variant of it.
+// the SELECT that fetches the pins: the result of pinsQuery or a variant of it.
 func (own *settings) sendStateQuery(primary *server, pins string) {
 	own.recheckPins = false
 	sql := "SELECT ''"
@@ -90,6 +96,7 @@ func (own *settings) handleStateRow(primary *server, body []byte) {
 		changed = strings.Fields(string(columns[1]))
 	}
 	words := strings.Fields(string(columns[0]))
+	own.noteCounts(words)
 	for _, p := range AllPins {
 		switch {
 		case slices.Contains(words, p.word):

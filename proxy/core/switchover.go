@@ -31,7 +31,7 @@ func (c *Core) PrepareSwitchover(recent bool) (wait bool) {
 		return true
 	case own.canRecheckPins():
 		// releaseIdle does not ask while a batch is queued for the connection.
-		own.sendStateQuery(p, c.rare.listens.excludeShared(queryPins))
+		own.sendStateQuery(p, c.rare.listens.excludeShared(own.pinsQuery()))
 		return true
 	}
 	wait = recent && own.pinned(pinHeld) && !own.pinned(pinTemporary)
