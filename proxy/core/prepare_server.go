@@ -71,6 +71,8 @@ func (c *Core) awaitConn() sendStep {
 		return sendLater
 	case c.exchange.awaitsTxCheck(): // an internal query in flight may abort the transaction
 		return sendLater
+	case s.lastvalCheck == lastvalCheckSent: // the batch may need the cached lastval
+		return sendLater
 	}
 	return sendNow
 }

@@ -130,6 +130,9 @@ func (c *Core) releasable(slot Slot) bool {
 // cannot be released yet.
 func (c *Core) cleanUp(slot Slot) bool {
 	s := c.exchange.conn(slot)
+	if c.phase == sessionOpen && c.sequences.checkAfterError(s) {
+		return true
+	}
 	if slot == Primary && c.settings.pinned(pinBound) {
 		if !c.settings.pinned(pinUnknown | pinUnclassified) {
 			c.settings.sendStateQuery(c.exchange.conn(Primary), c.rare.listens.excludeShared(c.settings.pinsQuery()))

@@ -60,9 +60,8 @@ func (x *exchange) noteResidue(s *server, v *lb.Verdict) {
 	case !v.NoNextval:
 		s.residue |= residueSequences
 	}
-	if v == nil || !v.NoNextval {
-		s.usedSequences = true
-		x.sequences.invalidateLastval()
+	if (v == nil || !v.NoNextval) && s.slot == Primary { // a standby cannot run nextval
+		x.sequences.invalidateLastval(s, v)
 	}
 	// a cached plan may contain the value of one of this session's settings as a constant
 	if x.sharing.FoldsSettings && mayCallFunctions(v) {

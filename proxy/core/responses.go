@@ -227,7 +227,9 @@ func (x *exchange) handleInternalRow(slot Slot, why purpose, body []byte) {
 func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 	s := x.server[slot]
 	switch e.purpose {
-	case purposeNone, purposeState, purposeLastValue, purposeWarnings, purposeLocalWarnings:
+	case purposeNone, purposeState, purposeWarnings, purposeLocalWarnings:
+	case purposeLastValue:
+		s.endLastvalCheck()
 	case purposeSetting, purposeReset, purposeReport:
 		if slot != Primary {
 			break
@@ -317,6 +319,7 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 func (x *exchange) handleClientError(slot Slot, failed *pendingResponse, body []byte) bool {
 	refused := slot == Primary && x.replay.toSkip.refused
 	x.endFailedRead(x.server[slot], body)
+	x.sequences.noteError(x.server[slot])
 	x.settings.noteError(true)
 	x.replay.resultSent = true
 	x.replay.toSkip = responseCount{refused: refused}

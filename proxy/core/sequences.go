@@ -24,13 +24,15 @@ import (
 //     session has used it since. Otherwise PostgreSQL raises its usual error (SQLSTATE 55000).
 //  4. A session that often runs such queries after its writes keeps the connection slightly longer
 //     (lingersOn).
+//  5. A statement that fails may or may not have used a sequence. If the session had a cached lastval, the core asks
+//     the server as soon as the transaction is over, and the next batch waits for the answer.
 
 const discardSequences = "DISCARD SEQUENCES"
 
 // sequences tracks the sequence values of a session.
 type sequences struct {
-	// last is the session's cached lastval. before is its value before the last statement that may have
-	// changed it. Each is "" if unknown.
+	// last is the session's cached lastval. before is its value before the statements that may have
+	// changed it on the current connection. Each is "" if unknown.
 	last, before string
 	lastWrite    connUse // connection that ran the session's last write
 
@@ -43,6 +45,7 @@ type sequences struct {
 	lingers        bool
 	needsConn      bool
 	queriedLastval bool  // the session has run a plain SELECT lastval()
+	afterDDL       bool  // the last statement that may have used a sequence may also have created or dropped one
 	misses         uint8 // times the session kept its connection but no sequence query followed
 }
 
@@ -158,32 +161,76 @@ func (q *sequences) fetchLastval(env Env, s *server) {
 	}
 }
 
+// lastvalCheck is the progress of rule 5 on a connection.
+type lastvalCheck uint8
+
+const (
+	lastvalNotChecked lastvalCheck = iota
+	lastvalCheckDue
+	lastvalCheckSent
+)
+
+// noteError is called when a client message has failed on s.
+func (q *sequences) noteError(s *server) {
+	if s.usedSequences && q.last == "" && q.before != "" {
+		s.lastvalCheck = lastvalCheckDue
+	}
+}
+
+// checkAfterError applies rule 5 to the idle connection s, and reports whether it has sent the query.
+func (q *sequences) checkAfterError(s *server) bool {
+	if s.lastvalCheck != lastvalCheckDue || s.inherited&residueSequences != 0 { // never read another session's value
+		return false
+	}
+	s.lastvalCheck = lastvalCheckSent
+	s.injectQuery(queryLastval, purposeLastValue)
+	return true
+}
+
+// endLastvalCheck is called when the query of rule 5, if one is in flight, is complete or outdated.
+func (s *server) endLastvalCheck() {
+	if s.lastvalCheck == lastvalCheckSent {
+		s.lastvalCheck = lastvalNotChecked
+	}
+}
+
+// lastvalIsCurrent reports whether no statement that may change lastval was sent after queryLastval.
+func (s *server) lastvalIsCurrent() bool {
+	return !s.usedSequences || s.lastvalCheck == lastvalCheckSent
+}
+
 // handleLastval caches the result of queryLastval.
 func (q *sequences) handleLastval(s *server, value []byte) {
 	s.sequenceUser = nil
-	if !s.usedSequences { // Cache the value only if no statement that may change lastval was sent after the query.
+	if s.lastvalIsCurrent() {
 		q.last = string(value)
 	}
 }
 
 // handleLastvalError handles an error in response to queryLastval.
 func (q *sequences) handleLastvalError(env Env, s *server, code string) {
-	switch code {
-	case pgerrcode.ObjectNotInPrerequisiteState: // the statement used no sequence, so the previous value is still valid
-		env.NoteNoLastValue(s.sequenceUser)
-		if !s.usedSequences && q.before != "" {
-			q.last = q.before
-		}
-	case pgerrcode.InsufficientPrivilege: // a role can insert into an identity column without access to its sequence
+	unused := code == pgerrcode.ObjectNotInPrerequisiteState
+	if unused && s.lastvalIsCurrent() && q.before != "" { // the previous value is still valid
+		q.last = q.before
+	}
+	// A role can insert into an identity column without access to its sequence.
+	if s.sequenceUser != nil && (unused || code == pgerrcode.InsufficientPrivilege) {
 		env.NoteNoLastValue(s.sequenceUser)
 	}
 	s.sequenceUser = nil
 }
 
-// invalidateLastval clears the cached lastval when a statement that may use a sequence is sent. The old value
-// is saved, because it is still valid if the statement turns out to use none. A second such statement
-// discards the saved value.
-func (q *sequences) invalidateLastval() { q.last, q.before = "", q.last }
+// invalidateLastval clears the cached lastval when a statement that may use a sequence is sent to s. The old value
+// is saved, because it is still valid if the statement turns out to use none. It stays saved during further statements
+// that the same queryLastval will cover, unless one of them runs DDL: that query also fails if the sequence is gone.
+func (q *sequences) invalidateLastval(s *server, v *lb.Verdict) {
+	ddl := v != nil && v.Effects&(lb.EffectDDL|lb.EffectTemp) != 0
+	if q.last != "" || !s.usedSequences || ddl || q.afterDDL {
+		q.last, q.before = "", q.last
+	}
+	q.afterDDL, s.usedSequences = ddl, true
+	s.endLastvalCheck()
+}
 
 // discarded is called after the client has run DISCARD SEQUENCES or DISCARD ALL on connection s. The
 // session's sequence values on other connections must become unreachable too, so the session stops requesting

@@ -60,6 +60,7 @@ type server struct {
 	// usedSequences is true if a statement that may use sequences has been sent since the last attempt to
 	// release the connection.
 	usedSequences bool
+	lastvalCheck  lastvalCheck
 	// movedPath is true if a statement in flight or in the open transaction may have changed search_path, so
 	// that the value recorded for the session may be out of date.
 	movedPath    bool

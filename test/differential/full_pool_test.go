@@ -24,7 +24,7 @@ func TestFullPool(t *testing.T) {
 		switch refusal := slices.IndexFunc(got[0], isRefusal); {
 		case refusal < 0:
 			answered++
-		case refusal > 0:
+		case refusal > 0 && !begunOnStandby(c.during, got[0][:refusal], want[0]):
 			t.Errorf("seed %d: %s got responses before its refusal: %q", n, printed(c.during), got[0])
 		case got[0][len(got[0])-1] == "FATAL 53300": // the batch would have changed the session
 			got = want
@@ -46,6 +46,16 @@ func TestFullPool(t *testing.T) {
 }
 
 func isRefusal(response string) bool { return response == "ERROR 53300" || response == "FATAL 53300" }
+
+// begunOnStandby reports whether a standby may have given the first responses to a batch whose error needs the primary. The
+// batch must have an empty query, which is a read, and the responses must be the beginning of PostgreSQL's.
+func begunOnStandby(b batch, first, want []string) bool {
+	reads := slices.ContainsFunc(b, func(m pgproto3.FrontendMessage) bool {
+		parse, ok := m.(*pgproto3.Parse)
+		return ok && parse.Query == ""
+	})
+	return reads && len(first) < len(want) && slices.Equal(first, want[:len(first)])
+}
 
 // keptState returns the responses to ROLLBACK and sessionState that a refused batch must not change. As the manual says,
 // such a batch can leave a failed transaction, and drops the statements that it would have closed.
@@ -94,7 +104,7 @@ func (w commandWriter) batch() batch {
 		return queries(strings.Join(statements, "; ") + w.pick("", "", "", ";", "\x00junk", " -- \xff"))
 	}
 	all := unnamed(statements...)
-	if w.IntN(2) == 0 && !slices.Contains(statements, "") { // an empty query is a read, which the standby could begin
+	if w.IntN(2) == 0 {
 		all = w.vary(all)
 	}
 	return append(all, &pgproto3.Sync{})
