@@ -426,7 +426,7 @@ failover:
   # Where those standbys are: at `any` site, or at an `other` site than the primary.
   synchronous_site: any
   # Which logical replication slots survive a failover, on PostgreSQL 17 and later. If the key is
-  # empty, it acts as `flagged`, except that `promote` and `leave` never refuse to lose a slot.
+  # empty, it acts as `all` where that is possible, once all members run 1.6.0 or later.
   # - `flagged`: those that were created with `failover = true`.
   # - `all`: pgproxy also sets that flag on the others. It requires `mode: managed`.
   # - `off`: pgproxy changes no slot and none of their settings, and only reports losses.

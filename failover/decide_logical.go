@@ -53,13 +53,22 @@ func manageLogicalSlots(p *pass) {
 	p.propose(cluster.Command{Kind: cluster.KindLogical, Logical: next})
 }
 
+// slotMode returns the mode for a primary with the report r. Below Release160, a leader with release 1.5.0 would undo the
+// default.
+func (p *pass) slotMode(r *cluster.LogicalReport) cluster.SlotMode {
+	switch {
+	case p.state.OnDisk(p.state.Primary): // the slots move with the DRBD disk
+		return cluster.SlotsOff
+	case p.in.LogicalSlots == "" && r.CanCopy && p.state.Format >= cluster.Release160:
+		return cluster.SlotsAll
+	}
+	return p.in.LogicalSlots
+}
+
 // reportedSlots returns a record with the slots in the primary's report, and with the losses that the report shows.
 // A slot that disappears from the same primary was dropped by its owner, which is no loss.
 func (p *pass) reportedSlots(old *cluster.Logical, r *cluster.LogicalReport) *cluster.Logical {
-	next := &cluster.Logical{Mode: p.in.LogicalSlots, ID: old.ID, Lost: old.Lost}
-	if p.state.OnDisk(p.state.Primary) { // the slots move with the DRBD disk
-		next.Mode = cluster.SlotsOff
-	}
+	next := &cluster.Logical{Mode: p.slotMode(r), ID: old.ID, Lost: old.Lost}
 	for _, s := range r.Slots {
 		if protected := s.Failover && next.Mode != cluster.SlotsOff; !s.Invalid {
 			next.Slots = append(next.Slots, cluster.LogicalSlot{Name: s.Name, Protected: protected, Held: protected && old.Slot(s.Name).Held})

@@ -87,6 +87,21 @@ func TestLogicalSlotsAreRecorded(t *testing.T) {
 	})
 }
 
+func TestDefaultProtectsAllSlots(t *testing.T) {
+	mode := func(p *pass) string {
+		manageLogicalSlots(p)
+		return string(p.state.Logical.Mode)
+	}
+	checkSyncRows(t, func(s *syncScene) { s.protectedSlot(); s.local("h1").Logical.CanCopy = true }, mode, []syncRow{
+		{"the key is unset", nil, "all"},
+		{"the server cannot copy slots", func(s *syncScene) { s.local("h1").Logical.CanCopy = false }, ""},
+		{"a member has release 1.5.0", func(s *syncScene) { s.state.Format = cluster.Release150 }, ""},
+		{"another tool promotes", func(s *syncScene) { s.in.Mode = ModeExternal }, ""},
+		{"the key is flagged", func(s *syncScene) { s.in.LogicalSlots = cluster.SlotsFlagged }, "flagged"},
+		{"the key is off", func(s *syncScene) { s.in.LogicalSlots = cluster.SlotsOff }, "off"},
+	})
+}
+
 func TestConsumersWaitForStandbys(t *testing.T) {
 	lists := func(p *pass) string {
 		manageLogicalSlots(p)

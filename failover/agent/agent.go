@@ -92,6 +92,7 @@ type Agent struct {
 	stallTimeout time.Duration // replaces plan.ReplayStallTimeout and commandStallTimeout; only tests set it
 
 	restoreCommand *autoconf.Override // empties or filters restore_command
+	slotLimit      *autoconf.Override // lowers max_slot_wal_keep_size; see limitCopies
 	endCommand     *autoconf.Override // wraps recovery_end_command
 	// restoreCommandMu keeps the housekeeping from putting one of these commands back just as a step relies on its override.
 	restoreCommandMu sync.Mutex
@@ -214,6 +215,7 @@ func assemble(cfg Config, deps Deps, dir string) *Agent {
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
 	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path(pgupgrade.ArchivingRecord), archive.Off.Names()...)
 	a.restoreCommand = a.server.AutoConf.NewOverride(a.files.path("restore_command.json"), noRestoreCommand.Names()...)
+	a.slotLimit = a.server.AutoConf.NewOverride(a.files.path(slotLimitSetting+".json"), slotLimitSetting)
 	a.endCommand = a.server.AutoConf.NewOverride(a.files.path(endCommand+".json"), endCommand)
 	a.inspectedDir.Store(new(string))
 	a.password.Store(&deps.Password)

@@ -122,7 +122,7 @@ func (k *slotKeeper) update(ctx context.Context, last inspection) error {
 		}
 	}
 	k.noteGivenUp(&v, givenUp)
-	return failed
+	return errors.Join(failed, k.limitCopies(ctx, &v))
 }
 
 // externalSlots returns the restart_lsn of each slot in all that does not belong to pgproxy, by slot name. It

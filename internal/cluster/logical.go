@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// SlotMode is the value of failover.logical_slots. The empty value protects the same slots as SlotsFlagged, but
-// lets a switchover lose them.
+// SlotMode is the value of failover.logical_slots. The leader records the empty value as SlotsAll where that is
+// possible. Elsewhere it acts as SlotsFlagged.
 type SlotMode string
 
 // The values of failover.logical_slots.

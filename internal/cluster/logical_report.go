@@ -14,6 +14,8 @@ type LogicalReport struct {
 	Slots []SlotState `json:"slots,omitempty"`
 	// Timeline is the timeline on which the server is the recorded primary. If it is 0, so are the other fields.
 	Timeline uint32 `json:"timeline,omitempty"`
+	// CanCopy is true if the server's version can copy slots to its standbys. A member of release 1.5.0 does not report it.
+	CanCopy bool `json:"can_copy,omitempty"`
 	// Streaming lists the backends that confirm WAL. Gone lists those that have not done so for some seconds.
 	Streaming []string `json:"streaming,omitempty"`
 	Gone      []string `json:"gone,omitempty"`

@@ -16,6 +16,7 @@ func TestPrimarysHostShutsDown(t *testing.T) {
 	t.Parallel()
 	p, ctx := startPair(t, "on", ""), t.Context()
 	p.says(p.h1, "status", "note: an unplanned loss of h1 or h2 would stop writes")
+	p.order(p.h1, "config", "set", "failover.logical_slots=flagged") // The slot below must get no copy.
 	p.must(p.h1.Exec(ctx, "ALTER SYSTEM SET wal_level = logical"))
 	p.order(p.h1, "restart", "--yes")
 	if standby, _ := p.h1.Query(ctx, "SELECT pg_is_in_recovery()::text"); standby != "false" {

@@ -145,6 +145,11 @@ func TestLossOfSlot(tt *testing.T) {
 	tt.Parallel()
 	t := startSlotsTest(tt, rig.Options{Servers: 2})
 	h1, h2 := t.in.Host("h1"), t.in.Host("h2")
+	bin, err := pgserver.FindBinaries()
+	t.must(err)
+	if t.awaitHealthy(h1); bin.Major >= 17 {
+		t.run(h1, "config set failover.logical_slots=flagged", true)
+	}
 	const create = "SELECT pg_create_logical_replication_slot('orders', 'test_decoding')"
 	t.must(h1.Exec(t.Context(), create))
 	t.awaitSlots(h2, "orders unprotected")
@@ -161,8 +166,6 @@ func TestLossOfSlot(tt *testing.T) {
 	t.awaitSlots(h1, "orders unprotected")
 	t.awaitHealthy(h1)
 
-	bin, err := pgserver.FindBinaries()
-	t.must(err)
 	text, err := os.ReadFile(h1.Config)
 	t.must(err)
 	changed := t.file(strings.Replace(string(text), "failover: {", "failover: {logical_slots: all, ", 1))
@@ -176,7 +179,7 @@ func TestLossOfSlot(tt *testing.T) {
 // operator has given all servers the same synchronized_standby_slots, which is right only while h1 is the primary.
 func TestProtectedSlotsSurvive(tt *testing.T) {
 	t := startProtectedTest(tt, rig.Options{
-		Sections: synchronousFailover("on, logical_slots: all"), Settings: map[string]string{"synchronized_standby_slots": "pgproxy_h2,pgproxy_h3"},
+		Sections: synchronousFailover("on"), Settings: map[string]string{"synchronized_standby_slots": "pgproxy_h2,pgproxy_h3"},
 	})
 	h1, h2, h3 := t.in.Host("h1"), t.in.Host("h2"), t.in.Host("h3")
 	t.startConsumers()

@@ -62,6 +62,38 @@ func TestProtectedSlotsOnSmallDisks(tt *testing.T) {
 	t.awaitReady(h1, "h2,h3")
 }
 
+// TestCopyOfUnreadSlotFillsNoDisk abandons a logical slot while the standby has less space than the primary.
+func TestCopyOfUnreadSlotFillsNoDisk(tt *testing.T) {
+	o := smallDisks("on")
+	o.Servers, o.Witness = 2, true
+	t := startProtectedTest(tt, o)
+	h1, h2 := t.in.Host("h1"), t.in.Host("h2")
+	t.awaitHealthy(h1)
+	t.must(os.WriteFile(filepath.Join(h2.DataDir, "other-files"), make([]byte, 6*walSegment), 0o644))
+	t.must(h1.Exec(t.Context(), "SELECT pg_create_logical_replication_slot('abandoned', 'test_decoding')"))
+	t.awaitValue(h2, slotNames, "abandoned")
+	for range 14 {
+		t.must(h1.Exec(t.Context(), "SELECT pg_switch_wal(); CHECKPOINT"))
+		position, err := h1.Query(t.Context(), "SELECT pg_current_wal_flush_lsn()::text")
+		t.must(err)
+		t.awaitValue(h2, "SELECT pg_last_wal_replay_lsn() >= '"+position+"'", "t")
+		await.True(t.T, "h2 has room for three segments", func() bool { return t.freeSpace(h2) >= 3*walSegment })
+	}
+	if log, err := os.ReadFile(h2.ServerLog()); !strings.Contains(string(log), `invalidating obsolete replication slot "abandoned"`) {
+		t.Fatalf("h2 has kept its copy (%v), want it invalidated", err)
+	}
+	t.awaitValue(h1, "SELECT wal_status <> 'lost' FROM pg_replication_slots WHERE slot_name = 'abandoned'", "t")
+	t.must(h1.Exec(t.Context(), "SELECT pg_drop_replication_slot('abandoned')"))
+	t.awaitValue(h2, "SHOW max_slot_wal_keep_size", "-1")
+	t.awaitValue(h2, "SELECT status FROM pg_stat_wal_receiver", "streaming")
+}
+
+func (t *slotsTest) freeSpace(h *rig.Host) uint64 {
+	var disk unix.Statfs_t
+	t.must(unix.Statfs(h.DataDir, &disk))
+	return disk.Bavail * uint64(disk.Bsize)
+}
+
 // writeWithoutH3 switches h3 off, so that none of its connections is closed, and writes as much WAL as a disk holds.
 // It calls pace after each segment.
 func (t *slotsTest) writeWithoutH3(pace func()) {
@@ -73,10 +105,7 @@ func (t *slotsTest) writeWithoutH3(pace func()) {
 		t.must(h1.Exec(t.Context(), "SELECT pg_switch_wal()"))
 		pace()
 		for _, h := range []*rig.Host{h1, h2} {
-			var disk unix.Statfs_t
-			t.must(unix.Statfs(h.DataDir, &disk))
-			free := disk.Bavail * uint64(disk.Bsize)
-			if free < walSegment {
+			if free := t.freeSpace(h); free < walSegment {
 				t.Fatalf("%s has %d MB free after %d segments, want room for another one", h.Name, free>>20, segment+1)
 			}
 		}

@@ -189,7 +189,7 @@ const spareSlots = 1
 // promoted. The rules are:
 //  1. A mirror is advanced to the position of the primary's slot, but not beyond this server's last
 //     checkpoint. It passes the primary's slot only if it retains more than failover.slot_keep, or would fill the
-//     disk.
+//     disk. The same limits apply while a receiver that streams from this standby is disconnected.
 //  2. A mirror is dropped when the primary's slot is dropped. It stays if the current primary never had the
 //     slot, or if the receiver streams from this standby.
 //  3. After a promotion, those limits apply to a mirror until a receiver uses it, because the receiver may have
@@ -206,7 +206,7 @@ func nextExternalSlots(v SlotView) []SlotChange {
 		unusedSincePromotion := !v.Standby && seen < v.Timeline
 		lostMirror := v.Standby && there && s.Lost
 		droppedOnPrimary := v.PrimarySlots != nil && !there && seen == v.State.Timeline
-		lagsOnPrimary := seen != 0 && restart < v.KeepFrom
+		receiverLags := seen == 0 || restart < v.KeepFrom
 		switch {
 		case s.Active, !IsExternalSlot(s.Name), !copied:
 		case unusedSincePromotion && v.tooLarge(s), lostMirror:
@@ -215,7 +215,7 @@ func nextExternalSlots(v SlotView) []SlotChange {
 			all = append(all, append(forSpace(SlotChange{Drop: s.Name}), SlotChange{Create: s.Name})...)
 		case v.Standby && droppedOnPrimary:
 			all = append(all, SlotChange{Drop: s.Name})
-		case v.Standby && lagsOnPrimary && v.fillsDisk(s, v.KeepFrom, true):
+		case v.Standby && receiverLags && v.fillsDisk(s, v.KeepFrom, true):
 			all = append(all, forSpace(v.advance(s, v.KeepFrom)...)...)
 		case v.Standby:
 			switch {

@@ -71,6 +71,20 @@ func (v SlotView) HoldersToRelease() (slots []string) {
 	return slots
 }
 
+// CopyLimit returns the value of max_slot_wal_keep_size that invalidates those of a standby's copies of logical slots
+// that would fill its disk, and spares the slots that retain less. It returns 0 if there is no such copy. Invalidation
+// takes until the next restartpoint, so it cannot wait for the last moment.
+func (v SlotView) CopyLimit(copies []Slot) (limit uint64) {
+	for _, s := range copies {
+		lags := s.Restart+cluster.LSN(v.Space.cycle()) <= v.KeepFrom
+		if lags && v.fillsDisk(s, v.KeepFrom, false) {
+			below := max(s.RetainedBytes, 3*v.Space.Segment) - 2*v.Space.Segment // PostgreSQL counts whole segments.
+			limit = min(cmp.Or(limit, below), below)
+		}
+	}
+	return limit
+}
+
 // forSpace marks changes as made for space.
 func forSpace(changes ...SlotChange) []SlotChange {
 	for i := range changes {

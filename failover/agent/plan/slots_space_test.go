@@ -75,7 +75,9 @@ func TestSlotsNeverFillTheDisk(t *testing.T) {
 		"a mirror whose receiver lags":           {mb, mirror(2, gb), "advance backup for space"},
 		"a mirror whose receiver has caught up":  {mb, mirror(2, 3*gb), "advance backup"},
 		"a mirror that the new primary lacks":    {mb, func(v *SlotView) { mirror(1, 0)(v); clear(v.PrimarySlots) }, "advance backup for space"},
-		"the receiver streams from this standby": {mb, mirror(0, gb), ""},
+		"the receiver has left this standby":     {mb, mirror(0, 3*gb), "advance backup for space"},
+		"it has left, and there is room":         {40 * mb, mirror(0, gb), ""},
+		"the receiver streams from this standby": {mb, func(v *SlotView) { mirror(0, gb)(v); v.Slots[2].Active = true }, ""},
 	} {
 		v := SlotView{
 			Backend: "h1", Redo: 3 * gb, KeepFrom: 3 * gb, Space: Space{Free: tt.free, Total: 100 * gb, Segment: 16 * mb, MaxWAL: gb},
@@ -95,6 +97,29 @@ func TestSlotsNeverFillTheDisk(t *testing.T) {
 		}
 		if strings.Join(got, ", ") != tt.want {
 			t.Errorf("%s: the changes are %q, want %q", name, got, tt.want)
+		}
+	}
+}
+
+func TestCopyLimit(t *testing.T) {
+	const mb, gb = 1 << 20, 1 << 30
+	for name, tt := range map[string]struct {
+		free     uint64
+		retained []uint64
+		want     uint64
+	}{
+		"there is room":             {2 * gb, []uint64{3 * gb}, 0},
+		"a copy fills the disk":     {gb, []uint64{3 * gb}, 3*gb - 32*mb},
+		"so do two copies":          {gb, []uint64{2 * gb, 100 * mb, 3 * gb}, 2*gb - 32*mb},
+		"other files fill the disk": {mb, []uint64{900 * mb}, 0},
+	} {
+		v := SlotView{Standby: true, KeepFrom: 10 * gb, Space: Space{Free: tt.free, Total: 100 * gb, Segment: 16 * mb, MaxWAL: gb}}
+		var copies []Slot
+		for _, bytes := range tt.retained {
+			copies = append(copies, Slot{Restart: v.KeepFrom - cluster.LSN(bytes), RetainedBytes: bytes})
+		}
+		if got := v.CopyLimit(copies); got != tt.want {
+			t.Errorf("%s: CopyLimit() = %d, want %d", name, got, tt.want)
 		}
 	}
 }

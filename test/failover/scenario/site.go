@@ -110,7 +110,7 @@ func SiteOptions(s site.Site) rig.Options {
 		mode += ", synchronous_site: other"
 	}
 	if s.SubscriberVersion() != 0 {
-		mode, o.Settings = mode+", logical_slots: all", map[string]string{"wal_level": "logical"}
+		o.Settings = map[string]string{"wal_level": "logical"}
 	}
 	o.Sections = "failover: {synchronous: " + mode + "}\n"
 	if o.Watched = s[site.Reads] == "prepared-reads"; o.Watched {

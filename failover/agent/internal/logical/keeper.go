@@ -207,7 +207,7 @@ func (k *Keeper) keepPrimary(ctx context.Context, state *cluster.State, s server
 		step = k.watch.Next(plan.LogicalView{Now: time.Now(), State: state, Listed: s.listed, Usable: s.usable, Flushed: flushed, Senders: senders.Senders})
 	}
 	missing := k.findMissing(ctx, state, s.slots)
-	step.Report.Slots = s.slots
+	step.Report.Slots, step.Report.CanCopy = s.slots, s.supports
 	var unconsumed bool
 	var consumersErr error
 	if s.supports && len(s.slots) > 0 {
