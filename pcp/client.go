@@ -132,7 +132,9 @@ func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, f
 // SwitchoverOptions holds the options of Client.Switchover.
 type SwitchoverOptions struct {
 	Wait      time.Duration // see Client.Promote
-	LoseSlots bool          // do not wait for ready copies of the protected logical slots, and never refuse without them
+	LoseSlots bool          // do not wait for ready copies of the logical slots, and never refuse without them
+	// LoseUnlogged proceeds although unlogged tables have rows, which the switchover discards.
+	LoseUnlogged bool
 	// AcceptPause allows an expected pause of writes that exceeds both hold.timeout and 30 s.
 	AcceptPause bool
 	// AcceptDefects proceeds although a server could not follow the new primary or start again.
@@ -146,7 +148,7 @@ type SwitchoverOptions struct {
 func (c *Client) Switchover(ctx context.Context, node string, o SwitchoverOptions, fn func(Event) error) (string, error) {
 	return stream(ctx, c, http.MethodPost, "promote", nodeRequest{
 		Node: node, Wait: o.Wait.Seconds(), LoseSlots: o.LoseSlots, AcceptPause: o.AcceptPause, AcceptLoss: o.AcceptLoss, HostOff: o.HostOff,
-		AcceptDefects: o.AcceptDefects, DryRun: o.DryRun, IfNeeded: c.ifNeeded,
+		LoseUnlogged: o.LoseUnlogged, AcceptDefects: o.AcceptDefects, DryRun: o.DryRun, IfNeeded: c.ifNeeded,
 	}, fn)
 }
 

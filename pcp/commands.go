@@ -39,8 +39,10 @@ type nodeRequest struct {
 	AcceptLoss bool `json:"accept_loss,omitempty"`
 	// HostOff confirms that the lost primary's host is off. AcceptLoss needs it to return to an old major version.
 	HostOff bool `json:"host_off,omitempty"`
-	// LoseSlots lets promote switch over at once, although protected logical slots have no ready copy.
+	// LoseSlots lets promote switch over at once, although logical slots have no ready copy.
 	LoseSlots bool `json:"lose_slots,omitempty"`
+	// LoseUnlogged lets promote switch over although that empties unlogged tables.
+	LoseUnlogged bool `json:"lose_unlogged,omitempty"`
 	// AcceptPause lets promote switch over however long writes would wait.
 	AcceptPause bool `json:"accept_pause,omitempty"`
 	// AcceptDefects lets promote switch over although a server could not follow or start again.
@@ -95,8 +97,8 @@ func (s *Server) decodeNodeRequest(r *request) (nodeRequest, error) {
 	if o.HostOff && !o.AcceptLoss {
 		return o, httpErrorf(http.StatusBadRequest, "host_off is only valid together with accept_loss")
 	}
-	if o.LoseSlots && r.verb != "promote" {
-		return o, httpErrorf(http.StatusBadRequest, "lose_slots is only valid for promote")
+	if (o.LoseSlots || o.LoseUnlogged) && r.verb != "promote" {
+		return o, httpErrorf(http.StatusBadRequest, "lose_slots and lose_unlogged are only valid for promote")
 	}
 	if (o.AcceptPause || o.AcceptDefects) && r.verb != "promote" && r.verb != "promote/prepare" {
 		return o, httpErrorf(http.StatusBadRequest, "accept_pause and accept_defects are only valid for promote")

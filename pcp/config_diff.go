@@ -272,15 +272,24 @@ func (s *Server) planPromote(ctx context.Context, r *request) error {
 		return err
 	}
 	slots, err := s.deps.currentSlots(ctx)
-	changes := append([]string{}, s.deps.switchoverChanges(ctx, o.Node, false)...)
-	if text := s.deps.unloggedWarning(ctx, o.Node); text != "" {
-		changes = append(changes, text)
+	plan := promotePlan{Changes: append([]string{}, s.deps.switchoverChanges(ctx, o.Node, false)...)}
+	unlogged := s.deps.unloggedWarning(ctx, o.Node)
+	if unlogged != "" {
+		plan.Changes = append(plan.Changes, unlogged)
 	}
-	return r.out.value(promotePlan{append(changes, slotWarnings(slots, err, o.Node)...)})
+	plan.Changes = append(plan.Changes, slotWarnings(slots, err, o.Node)...)
+	if s.primaryWorks(ctx) {
+		plan.Refusals.Unlogged = unloggedRefusal(unlogged)
+		if text, coming := slotsRefusal(s.deps.Cluster.State(), slots, o.Node); !coming {
+			plan.Refusals.Slots = text
+		}
+	}
+	return r.out.value(plan)
 }
 
 type promotePlan struct {
-	Changes []string `json:"changes"`
+	Changes  []string     `json:"changes"`
+	Refusals lossRefusals `json:"refusals,omitzero"`
 }
 
 // sendChanges streams an event for each change that clients will see after the switchover to node.

@@ -64,6 +64,11 @@ func (s *Server) changePrimary(ctx context.Context, r *request, o nodeRequest) e
 	if err := s.sendChanges(ctx, r, o.Node); err != nil {
 		return err
 	}
+	if !o.LoseUnlogged && s.primaryWorks(ctx) { // The refusal should not come only after the waits.
+		if _, err := s.checkUnlogged(ctx, o); err != nil {
+			return err
+		}
+	}
 	if err := s.awaitCopies(ctx, r, o); err != nil {
 		return err
 	}
@@ -91,7 +96,10 @@ func (s *Server) changePrimary(ctx context.Context, r *request, o nodeRequest) e
 			return err
 		}
 	}
-	unlogged := s.deps.unloggedWarning(ctx, o.Node)
+	unlogged, err := s.checkUnlogged(ctx, o)
+	if err != nil {
+		return err
+	}
 	if unlogged != "" {
 		if err := work.say("", "unlogged_end", unlogged); err != nil {
 			return err

@@ -31,7 +31,7 @@ type RestartOptions struct {
 	Pending bool `json:"pending,omitempty"` // restart only the servers on which a setting or an update waits for a restart
 	// Node restarts only this server. The primary then restarts in place.
 	Node string `json:"node,omitempty"`
-	// KeepPrimary restarts the primary in place instead of switching over, which keeps the rows of unlogged tables.
+	// KeepPrimary restarts the primary in place instead of switching over, even if no unlogged table has rows.
 	KeepPrimary bool `json:"keep_primary,omitempty"`
 	// AcceptPause and AcceptDefects are the same as in SwitchoverOptions.
 	AcceptPause   bool `json:"accept_pause,omitempty"`
@@ -62,7 +62,16 @@ type restartItem struct {
 }
 
 // ErrPlanChanged is the error of Restart if RestartOptions.Steps is no longer the plan.
-var ErrPlanChanged = errors.New("the plan has changed since it was shown; nothing was changed, so run pgproxy restart again")
+var ErrPlanChanged = errors.New(planChanged + "; nothing was changed, so run pgproxy restart again")
+
+// planChanged begins the text of each error that means ErrPlanChanged.
+const planChanged = "the plan has changed since it was shown"
+
+// lateChangeError is ErrPlanChanged for a run that may have restarted standbys.
+type lateChangeError struct{ error }
+
+// Is reports whether target is ErrPlanChanged.
+func (lateChangeError) Is(target error) bool { return target == ErrPlanChanged }
 
 // PlanRestart returns the steps that Restart would take. It changes nothing, but waits for the current step of
 // an interrupted restart. fn is called with a notice about such a wait.
@@ -92,8 +101,12 @@ func (c *Client) streamRestart(ctx context.Context, path string, o RestartOption
 		}
 		return fn(*item.Event)
 	})
-	if err != nil && err.Error() == ErrPlanChanged.Error() {
+	switch {
+	case err == nil:
+	case err.Error() == ErrPlanChanged.Error():
 		err = ErrPlanChanged
+	case strings.HasPrefix(err.Error(), planChanged):
+		err = lateChangeError{err}
 	}
 	return done, err
 }
@@ -108,6 +121,8 @@ type restartRun struct {
 	primary string   // the primary that the next step expects
 	due     []string // servers that the plan restarts
 	repairs []string // see planned.Change
+	// unlogged is the result of unloggedWarning if that makes the run keep the primary.
+	unlogged string
 	// started holds the RestartCheck.Started of each server at the time of planning.
 	started map[string]string
 	// rejected holds the number of each server's RestartCheck.Rejected at the time of planning.
@@ -152,7 +167,7 @@ func (s *Server) restart(ctx context.Context, r *request) error {
 		if err := run.say(step.Node, "restart_step", fmt.Sprintf("step %d of %d: %s", i+1, len(plan.Steps), step)); err != nil {
 			return err
 		}
-		if err := run.perform(ctx, step); errors.Is(err, errRestartEnded) {
+		if err := run.perform(ctx, step); errors.Is(err, errRestartEnded) || errors.Is(err, errUnloggedRows) {
 			return err
 		} else if err != nil {
 			return fmt.Errorf("step %d of %d failed: %w; remove the cause and run %s again to continue", i+1, len(plan.Steps), err, run.options.command())
@@ -160,6 +175,9 @@ func (s *Server) restart(ctx context.Context, r *request) error {
 	}
 	return run.finish(ctx)
 }
+
+// errUnloggedRows ends a run before a switchover that would lose rows which the plan did not know of.
+var errUnloggedRows = conflict("%s, because an unlogged table now has rows; run pgproxy restart again, which restarts the primary in place", planChanged)
 
 // say streams a line of progress.
 func (run *restartRun) say(node, kind, text string) error {
@@ -211,6 +229,11 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	}
 	v.State = state // the one that servers describes
 	plan.Notes = append(plan.Notes, run.markDue(v, servers)...)
+	if servers[0].due && len(servers) > 1 && !run.keepsPrimary() {
+		if run.unlogged = run.s.deps.unloggedWarning(ctx, ""); run.unlogged != "" {
+			plan.Notes = append(plan.Notes, state.Primary+" stays the primary, because "+run.unlogged)
+		}
+	}
 	if plan.Steps, err = orderRestart(servers[0], run.rank(v, servers)); plan.Steps == nil {
 		plan.Steps = []RestartStep{}
 	}
@@ -272,7 +295,9 @@ func (run *restartRun) concerns(name string) bool {
 	return run.options.Node == "" || run.options.Node == name
 }
 
-func (run *restartRun) keepsPrimary() bool { return run.options.KeepPrimary || run.options.Node != "" }
+func (run *restartRun) keepsPrimary() bool {
+	return run.options.KeepPrimary || run.options.Node != "" || run.unlogged != ""
+}
 
 // change describes the run for package planned. target is empty if the primary stays.
 func (run *restartRun) change(target string) planned.Change {
@@ -306,9 +331,6 @@ func (run *restartRun) describeLastStep(ctx context.Context, steps []RestartStep
 		switch {
 		case step.Action == restartSwitchover:
 			notes = run.s.deps.switchoverChanges(ctx, step.To, true)
-			if text := run.s.deps.unloggedWarning(ctx, step.To); text != "" {
-				notes = append(notes, text+"; with --keep-primary they keep their rows")
-			}
 		case step.Action == restartPrimary && !run.keepsPrimary():
 			for _, s := range servers[1:] {
 				if s.passedOver != "" {
@@ -472,7 +494,9 @@ func (run *restartRun) perform(ctx context.Context, step RestartStep) error {
 		}
 		c = cluster.Command{Kind: cluster.KindBegin, Backend: step.Node, Operation: cluster.Switchover, Target: step.Node, Override: expected.length > 0}
 		if step.Action == restartSwitchover {
-			c.Target, c.Unlogged = step.To, run.s.deps.unloggedWarning(ctx, step.To) != ""
+			if c.Target = step.To; run.s.deps.unloggedWarning(ctx, step.To) != "" {
+				return errUnloggedRows
+			}
 		}
 		run.primary = c.Target
 	}

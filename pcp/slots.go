@@ -149,7 +149,7 @@ func (s *Server) sendSlotWarnings(r *request, node string, warnings []string) (e
 }
 
 // awaitCopies reports the slots that a switchover would lose. Unless the operator has given them up, it waits for the
-// copies that are on their way, and fails if failover.logical_slots is set and a protected slot still has none.
+// copies that are on their way, and fails if a slot still has none.
 func (s *Server) awaitCopies(ctx context.Context, r *request, o nodeRequest) error {
 	late, said := time.Now().Add(cluster.CopyWait), false
 	return s.follow(ctx, r, func(*cluster.State) (bool, error) {
@@ -160,18 +160,14 @@ func (s *Server) awaitCopies(ctx context.Context, r *request, o nodeRequest) err
 				return true, err
 			}
 		}
-		protected := slices.DeleteFunc(cluster.LostBy(slots, o.Node), func(c cluster.SlotCopies) bool { return !c.Protected })
-		coming := slices.ContainsFunc(protected, func(c cluster.SlotCopies) bool { return !c.Overdue && slices.Contains(c.Missing, o.Node) })
-		state := s.deps.Cluster.State()
-		switch {
-		case len(protected) == 0 || o.LoseSlots:
-		case coming && state.UpPrimary() != nil && state.Outage == nil && time.Now().Before(late):
+		switch refusal, coming := slotsRefusal(s.deps.Cluster.State(), slots, o.Node); {
+		case refusal == "" || o.LoseSlots || !s.primaryWorks(ctx):
+			return true, nil
+		case coming && time.Now().Before(late):
 			return false, nil
-		case state.Logical != nil && state.Logical.Mode != "":
-			return true, conflict("%s has no ready copy of these protected logical slots: %s; nothing was changed; see pgproxy slots, or use --lose-slots",
-				o.Node, slotNames(protected))
+		default:
+			return true, conflict("%s", refusal)
 		}
-		return true, nil
 	})
 }
 

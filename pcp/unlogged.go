@@ -17,7 +17,7 @@ const (
 )
 
 // unloggedWarning returns a sentence about the rows of unlogged tables that a switchover to target would lose. It returns
-// "" if there are none.
+// "" if there are none. An empty target stands for any streaming standby.
 func (d *Deps) unloggedWarning(ctx context.Context, target string) string {
 	state := d.Cluster.State()
 	primary := state.UpPrimary()

@@ -117,8 +117,8 @@ disables the service. Clients that are connected to this host must reconnect. Ot
 no error, except that a switchover ends a transaction that outlasts hold.drain.
 
 The command refuses to remove the last host, or a host without which the members would have no
-majority or commits would wait for a synchronous standby forever. Its plan lists the unlogged
-tables and logical slots that the switchover would lose; "pgproxy promote --help" says when it refuses.
+majority or commits would wait for a synchronous standby forever. Like "pgproxy promote", it refuses
+a switchover that would empty unlogged tables or lose logical slots, unless you accept that loss.
 
 It never deletes the data directory. It renames it, so that the server does not start again and
 the host can join a cluster with a new token. It deletes the cluster secret, the operator token,
@@ -131,6 +131,7 @@ run "pgproxy leave --local" on it.`,
 	cmd.Flags().BoolVar(&c.Local, "local", false, "change only this host, which the cluster has already removed or has never admitted")
 	cmd.Flags().BoolVar(&c.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
 	cmd.Flags().BoolVar(&c.AcceptDefects, "accept-defects", false, "proceed even if a server could not follow the primary or start again")
-	cmd.Flags().BoolVar(&c.LoseSlots, "lose-slots", false, "switch over even if protected logical slots have no ready copy on the new primary")
+	cmd.Flags().BoolVar(&c.LoseSlots, "lose-slots", false, "switch over even if logical slots have no ready copy on the new primary")
+	cmd.Flags().BoolVar(&c.LoseUnlogged, "lose-unlogged", false, "switch over even if that empties unlogged tables")
 	return withDialog(cmd, &c.Dialog)
 }

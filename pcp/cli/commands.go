@@ -273,13 +273,13 @@ is asynchronous and the primary cannot write. If NODE does not receive all WAL i
 primary is restarted and the command fails.
 
 The command first lists the settings, HBA rules, extensions and collations in which NODE differs
-from the primary, and the unlogged tables that the switchover empties. These do not prevent it. The
-command changes nothing if a standby that streams or the old primary could not follow NODE or start
-again, unless you use --accept-defects.
+from the primary. These do not prevent the switchover. The command changes nothing if a standby that
+streams or the old primary could not follow NODE or start again, unless you use --accept-defects.
 
-It also lists the logical replication slots of which NODE has no ready copy, and waits up to a
-minute for the copies of protected slots. If one is still missing and failover.logical_slots is
-set, it changes nothing. With --lose-slots it neither waits nor refuses.
+While the primary works, the command also refuses to empty unlogged tables that have rows, unless
+you use --lose-unlogged. It likewise refuses to lose a logical replication slot, unless you use
+--lose-slots or failover.logical_slots is off. It first waits up to a minute for a copy of the slot
+that is on its way to NODE.
 
 While clients are still served, NODE catches up and the primary repeats its checkpoint. The command
 then states the expected pause, and refuses a long one. A primary that is in crash recovery is
@@ -311,7 +311,8 @@ exit status is 0 if NODE has become the primary, and 1 if the command failed or 
 	cmd.Flags().BoolVar(&o.AcceptDefects, "accept-defects", false, "proceed even if a server could not follow the primary or start again")
 	cmd.Flags().BoolVar(&o.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")
 	cmd.Flags().BoolVar(&o.HostOff, "host-is-off", false, "with --accept-loss, confirm that the primary's host is off, and return to the version from before an upgrade")
-	cmd.Flags().BoolVar(&o.LoseSlots, "lose-slots", false, "switch over even if protected logical slots have no ready copy on NODE")
+	cmd.Flags().BoolVar(&o.LoseSlots, "lose-slots", false, "switch over even if logical slots have no ready copy on NODE")
+	cmd.Flags().BoolVar(&o.LoseUnlogged, "lose-unlogged", false, "switch over even if that empties unlogged tables")
 	return c.confirmable(cmd)
 }
 
@@ -347,6 +348,9 @@ func (c *console) confirmPromotion(ctx context.Context, client *pcp.Client, node
 	}
 	pause, err := client.PrepareSwitchoverWith(ctx, node, o, c.printEvent)
 	if err != nil {
+		return err
+	}
+	if err := client.CheckLosses(ctx, node, o); err != nil {
 		return err
 	}
 	fmt.Fprintln(c.prompt.out, cleantext.Name(pause))

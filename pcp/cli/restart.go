@@ -22,10 +22,10 @@ checks the configuration files of all servers, shows its plan and asks for confi
 restart pgproxy itself.
 
 The standbys are restarted one at a time. A switchover to the best standby then restarts the
-primary. That empties the unlogged tables, and the plan names those that have rows. The primary
-restarts in place instead, and keeps them, with --keep-primary, if it is NODE, if no standby
-qualifies, or if a setting such as max_connections is lowered. Detached servers and servers without
-an agent are left out. The plan states the expected pause of writes.
+primary. The primary restarts in place instead with --keep-primary, if it is NODE, if a switchover
+would empty an unlogged table or lose a logical slot, if no standby qualifies, or if a setting such
+as max_connections is lowered. Detached servers and servers without an agent are left out. The plan
+states the expected pause of writes.
 
 The command stops at the first failure. After Ctrl-C or a lost connection, the cluster completes
 the current step. Run the command again within a day to continue with the remaining servers,
@@ -57,7 +57,7 @@ or give them up with --cancel.`,
 		},
 	}
 	cmd.Flags().BoolVar(&o.Pending, "pending", false, "restart only the servers on which a changed setting or a minor update waits for a restart")
-	cmd.Flags().BoolVar(&o.KeepPrimary, "keep-primary", false, "restart the primary in place instead of switching over, which keeps the rows of unlogged tables")
+	cmd.Flags().BoolVar(&o.KeepPrimary, "keep-primary", false, "restart the primary in place instead of switching over")
 	cmd.Flags().BoolVar(&cancel, "cancel", false, "end a running or interrupted restart after its current step")
 	cmd.Flags().BoolVar(&o.AcceptDefects, "accept-defects", false, "proceed even if a server could not follow the primary or start again")
 	cmd.Flags().BoolVar(&o.AcceptPause, "accept-pause", false, "proceed even if writes are expected to wait longer than hold.timeout and 30s")

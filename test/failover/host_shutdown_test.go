@@ -59,6 +59,7 @@ func TestPrimarysHostShutsDown(t *testing.T) {
 	p.order(p.h1, "attach", "h2")
 
 	p.whole(p.h1)
+	p.must(p.h1.Exec(ctx, "CREATE UNLOGGED TABLE carts AS SELECT 1"))
 	p.must(p.h1.StopMember(ctx))
 	if p.h1.ServerRuns() {
 		t.Fatal("the server of h1 runs after the switchover, want it stopped")
@@ -71,6 +72,7 @@ func TestPrimarysHostShutsDown(t *testing.T) {
 	p.must(powerOff(p.h1))
 	p.writes()
 	p.says(p.h2, "status", "primary h2", "loss of h2 would")
+	p.says(p.h2, "history", "has emptied all unlogged tables")
 	p.powerOn(p.h1)
 	p.whole(p.h2)
 }

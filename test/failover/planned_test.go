@@ -3,6 +3,7 @@ package failover
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -23,7 +24,7 @@ func (t restartTest) command(host, line string, succeeds bool, wants ...string) 
 	}
 }
 
-// TestRestartAndUnloggedTables checks that unlogged rows survive a restart in place, and that their loss is announced and recorded.
+// TestRestartAndUnloggedTables checks that unlogged rows survive a restart, and that their loss needs consent and is recorded.
 func TestRestartAndUnloggedTables(tt *testing.T) {
 	pgtest.Long(tt)
 	tt.Parallel()
@@ -33,16 +34,42 @@ func TestRestartAndUnloggedTables(tt *testing.T) {
 		CREATE UNLOGGED TABLE emptied AS SELECT 1; TRUNCATE emptied; SELECT 1`); err != nil {
 		t.Fatal(err)
 	}
+	keepsRows := func(table string) {
+		t.Helper()
+		if rows, err := h1.QueryApp(t.Context(), `SELECT count(*)::text FROM `+table); rows != "1" {
+			t.Fatalf("the unlogged table %s has %s rows (%v), want 1", table, rows, err)
+		}
+	}
 	const warning = `the switchover empties these unlogged tables: app.public."My carts"`
-	t.command("h2", "promote h2 --dry-run", true, warning+"\n")
-	t.command("h1", "restart --dry-run", true, warning+"; with --keep-primary")
-	t.command("h2", "restart --keep-primary", true, "restarted h1, h2, h3; h1 is the primary")
+	t.command("h2", "promote h2", false, warning+"; nothing was changed", "--lose-unlogged")
+	t.command("h2", "promote h2 --dry-run --lose-unlogged", true, warning+"\n")
+	t.command("h2", "restart", true, "h1 stays the primary, because "+warning+"\n", "restarted h1, h2, h3; h1 is the primary")
 	t.command("h2", "restart h1", true, "restarted h1; h1 is the primary")
 	t.command("h2", "restart h3", true, "restarted h3; h1 is the primary")
-	if rows, err := h1.QueryApp(t.Context(), `SELECT count(*)::text FROM "My carts"`); rows != "1" {
-		t.Errorf("the unlogged table has %s rows (%v), want 1", rows, err)
+	keepsRows(`"My carts"`)
+
+	_, err := h1.QueryApp(t.Context(), `TRUNCATE "My carts"; SELECT 1`)
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.command("h3", "promote h2", true, warning)
+	t.command("h2", "promote h2 --dry-run", true, "h2 would become the primary")
+	t.command("h2", "restart --keep-primary --dry-run", true, "restart the primary h1 in place")
+	// A row that arrives while the standbys restart changes the plan.
+	output := make(chan string, 1)
+	go func() { out, err := h1.PCP(t.Context(), "restart"); output <- fmt.Sprint(out, err) }()
+	await.True(t, "the restart has begun", func() bool {
+		out, _ := h1.PCP(t.Context(), "status")
+		return strings.Contains(out, "pgproxy restart is running on h")
+	})
+	if _, err := h1.QueryApp(t.Context(), `SET synchronous_commit = local; INSERT INTO empty VALUES (1) RETURNING n::text`); err != nil {
+		t.Fatal(err)
+	}
+	if out := <-output; !strings.Contains(out, "switch over to h") || !strings.Contains(out, "restarted h1; h1 is the primary") {
+		t.Fatalf("restart has printed %q, want a planned switchover, and then a restart in place", out)
+	}
+	keepsRows("empty")
+
+	t.command("h3", "promote h2 --lose-unlogged", true, "empties these unlogged tables: app.public.empty")
 	t.command("h3", "history", true, " unlogged  switchover")
 }
 

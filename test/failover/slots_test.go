@@ -130,10 +130,10 @@ func (t *slotsTest) deliver(primary *rig.Host, writer string, limit time.Duratio
 	t.Logf("the rows of %s took %.1f s", writer, time.Since(began).Seconds())
 }
 
-// promoteLosing runs a promote command that must succeed, and name the slot before the switchover and in its result.
-func (t *slotsTest) promoteLosing(h *rig.Host, slot, flags string) {
+// promoteLosing runs promote --lose-slots, which must succeed, and name the slot before the switchover and in its result.
+func (t *slotsTest) promoteLosing(h *rig.Host, slot string) {
 	t.Helper()
-	out := t.run(h, "promote "+h.Name+flags, true)
+	out := t.run(h, "promote "+h.Name+" --lose-slots", true)
 	want := fmt.Sprintf(`(?s)will be lost unless %s gets a ready copy: %s\n.*switchover begins.*%[1]s is the primary on timeline[^\n]*were lost: %[2]s`, h.Name, slot)
 	if !regexp.MustCompile(want).MatchString(out) {
 		t.Fatalf("promote has printed %q, want a match of %s", out, want)
@@ -157,7 +157,8 @@ func TestLossOfSlot(tt *testing.T) {
 	t.run(h2, "restart", true, "h2 is not promoted, because it has no ready copy of these logical slots: orders", "restart the primary h1 in place", "h1 is the primary")
 	t.awaitSlots(h2, "orders unprotected")
 
-	t.promoteLosing(h2, "orders", "")
+	t.run(h2, "promote h2", false, "h2 has no ready copy of these logical slots: orders; nothing was changed")
+	t.promoteLosing(h2, "orders")
 	t.must(h2.Exec(t.Context(), create))
 	t.awaitSlots(h1, "orders lost; orders unprotected")
 	t.run(h1, "status", false, "the logical slot orders was lost in a change of the primary")
@@ -347,10 +348,10 @@ func TestProtectedSlotUnread(tt *testing.T) {
 
 	t.run(h1, "config set failover.logical_slots=flagged", true)
 	t.createUnread(h1, "orders")
-	t.run(h2, "promote h2", false, "h2 has no ready copy of these protected logical slots: orders; nothing was changed")
+	t.run(h2, "promote h2", false, "h2 has no ready copy of these logical slots: orders; nothing was changed")
 	t.awaitValue(h1, "SELECT pg_is_in_recovery()", "f")
 	t.await(h2, "status", "orders has no ready copy on h2")
-	t.promoteLosing(h2, "orders", " --lose-slots")
+	t.promoteLosing(h2, "orders")
 	t.awaitSlots(h1, "orders lost")
 	t.run(h1, "slots forget orders", true)
 	t.await(h1, "status", "the logical replication slot orders is left from before")
@@ -359,7 +360,7 @@ func TestProtectedSlotUnread(tt *testing.T) {
 	t.run(h1, "config unset failover.logical_slots", true)
 	t.awaitValue(h1, copying, "off off")
 	t.createUnread(h2, "invoices")
-	t.promoteLosing(h1, "invoices", "")
+	t.promoteLosing(h1, "invoices")
 	t.awaitSlots(h2, "invoices lost")
 }
 

@@ -121,6 +121,9 @@ func (l *life) restart() {
 	l.replacesEach(servers, "head -n 3 $DATA/postmaster.pid", func() {
 		l.command(l.oneOf(l.names()), documented(l.t, "administration.md", "Rolling restart", "pgproxy restart")+" --yes "+option)
 	})
+	if l.onEach("has a clean status", l.checkStatus); l.has("unlogged") && l.timeline() != l.want.timeline {
+		l.t.Fatal("the restart has changed the primary, want it kept for the rows of the unlogged table")
+	}
 }
 
 func (l *life) recover() {
@@ -166,8 +169,12 @@ func (l *life) reboot() {
 
 // leave removes the primary's host from the cluster. A new machine then joins under its name.
 func (l *life) leave() {
-	name := l.primary
-	l.plannedChange(name, documented(l.t, "administration.md", "Remove a host", "sudo pgproxy leave")+" --yes", l.names()...)
+	name, command := l.primary, documented(l.t, "administration.md", "Remove a host", "sudo pgproxy leave")+" --yes"
+	if l.has("unlogged") {
+		l.hosts[name].refuses(command, "--lose-unlogged")
+		command += " --lose-unlogged"
+	}
+	l.plannedChange(name, command, l.names()...)
 	if state := l.sh(name, "retired_state"); !strings.Contains(state, "shut down") {
 		l.t.Fatalf("rule 21: the server that has left has %q, want a clean shutdown", state)
 	}

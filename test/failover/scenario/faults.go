@@ -214,7 +214,11 @@ var faults = []fault{
 		}
 	}},
 	{"promote", func(t target) injection {
-		return t.operatorCommand("an operator promotes "+t.host.Name, "promote", t.host.Name)
+		args := []string{"promote", t.host.Name}
+		if t.outsiders.partner != nil { // Routine work may have created a logical slot.
+			args = append(args, "--lose-slots")
+		}
+		return t.operatorCommand("an operator promotes "+t.host.Name, args...)
 	}},
 	{"recover", func(t target) injection {
 		return t.operatorCommand("an operator rebuilds "+t.host.Name, "recover", t.host.Name).damaging(t.host)

@@ -175,7 +175,7 @@ func (l *leaving) switchAway(ctx context.Context, local *pcp.Client, d leaverVie
 
 // switchoverOptions accepts defects, because the plan has checked all servers except this one, which need not follow.
 func (l *leaving) switchoverOptions() pcp.SwitchoverOptions {
-	return pcp.SwitchoverOptions{LoseSlots: l.LoseSlots, AcceptPause: l.AcceptPause, AcceptDefects: true}
+	return pcp.SwitchoverOptions{LoseSlots: l.LoseSlots, LoseUnlogged: l.LoseUnlogged, AcceptPause: l.AcceptPause, AcceptDefects: true}
 }
 
 // showEvent prints the warnings and the progress of a switchover.
@@ -189,9 +189,12 @@ func (l *leaving) showEvent(e pcp.Event) error {
 	return nil
 }
 
-// addPause adds the expected pause of the switchover to the plan, or returns an error if it is too long.
+// addPause adds the expected pause of the switchover to the plan, or returns an error if the switchover would be refused.
 func (l *leaving) addPause(ctx context.Context, plan *dialog.Plan, successor string) error {
 	return l.withCluster(ctx, func(local *pcp.Client, _ leaverView) error {
+		if err := local.CheckLosses(ctx, successor, l.switchoverOptions()); err != nil {
+			return err
+		}
 		pause, err := local.PrepareSwitchoverWith(ctx, successor, l.switchoverOptions(), l.showEvent)
 		plan.Heading += "\nFor the switchover, " + pause + "."
 		return err

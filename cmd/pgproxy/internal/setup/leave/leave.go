@@ -27,6 +27,7 @@ type Command struct {
 	dialog.Dialog
 	Local         bool // change only this host, because the cluster has already removed it or never admitted it
 	LoseSlots     bool // see pcp.SwitchoverOptions
+	LoseUnlogged  bool // see pcp.SwitchoverOptions
 	AcceptPause   bool // see pcp.SwitchoverOptions
 	AcceptDefects bool // see pcp.SwitchoverOptions
 }
