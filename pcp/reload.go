@@ -42,6 +42,8 @@ type Running struct {
 	Notices []string `json:"notices,omitempty"`
 	// Notes are lines for pgproxy check that need no action.
 	Notes []string `json:"notes,omitempty"`
+	// Format is the format level of the cluster state. A member of release 1.5.0 does not report it.
+	Format int `json:"format,omitempty"`
 }
 
 // config responds with the digests of this member's active configuration. It does not reveal any values.

@@ -118,6 +118,7 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	if open := member.EarlierSetUp(f.Config, c.ConfigFile); open != "" {
 		notes = append(notes, diagnosis.EarlierInit(open))
 	}
+	notes = append(notes, plannedChangeNotes(f.Config, running)...)
 	if c.Servers {
 		notices = versionsFirst(append(notices, member.CheckServers(ctx, f.Config, running != nil, c.Timeout)...))
 	}

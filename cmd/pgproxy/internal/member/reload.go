@@ -414,7 +414,7 @@ func (m *member) reload(ctx context.Context) (pcp.Reloaded, error) {
 
 // runningConfig returns the digests of the active configuration and the current warnings, for pgproxy check.
 func (m *member) runningConfig() pcp.Running {
-	r := pcp.Running{Member: m.cfg.Name, Keys: m.running().keys}
+	r := pcp.Running{Member: m.cfg.Name, Keys: m.running().keys, Format: m.main.watchdog.State().Format}
 	if m.reloader != nil {
 		r.File = m.reloader.path
 	}
