@@ -138,7 +138,7 @@ func hostName() string {
 func (c *Config) files() []*string {
 	fields := []*string{
 		&c.DataDir,
-		&c.Listen.UnixSocketDir, &c.Listen.TLS.CertFile, &c.Listen.TLS.KeyFile, &c.Listen.TLS.ClientCAFile,
+		&c.Listen.UnixSocketDir, &c.Listen.TLS.CertFile, &c.Listen.TLS.KeyFile, &c.Listen.TLS.CASecretFile, &c.Listen.TLS.ClientCAFile,
 		&c.Auth.HBAFile, &c.Auth.IdentFile, &c.Auth.PasswordFile, &c.Auth.UserFile,
 		&c.BackendTLS.CAFile, &c.BackendTLS.CertFile, &c.BackendTLS.KeyFile,
 		&c.Monitor.PasswordFile,

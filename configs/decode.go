@@ -25,7 +25,7 @@ var (
 	durationType  = reflect.TypeFor[time.Duration]()
 	lossLimitType = reflect.TypeFor[failover.LossLimit]()
 	// listTypes are strings that hold a YAML list, with its items separated by spaces.
-	listTypes = []reflect.Type{reflect.TypeFor[admission.Networks](), reflect.TypeFor[watchdog.AddressList]()}
+	listTypes = []reflect.Type{reflect.TypeFor[admission.Networks](), reflect.TypeFor[admission.Names](), reflect.TypeFor[watchdog.AddressList]()}
 	plainKey  = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
 )
 

@@ -251,8 +251,8 @@ func TestBadFiles(t *testing.T) {
 			"2:1: tabs are not allowed for indentation; use spaces",
 		},
 		"tls-require": {
-			"2:9: listen.tls.mode: mode require needs cert_file and key_file",
-			"2:24: listen.tls.client_ca_file: needs cert_file and key_file",
+			"2:9: listen.tls.mode: mode require needs cert_file and key_file, or ca_secret_file",
+			"2:24: listen.tls.client_ca_file: needs cert_file and key_file, or ca_secret_file",
 		},
 		"tls-verify-full": {
 			"2:3: backend_tls.mode: verify-full needs ca_file",

@@ -56,11 +56,19 @@ listen:
   max_clients: 10000
   # TLS between clients and pgproxy.
   tls:
-    # The certificate chain in PEM format. TLS is offered only if both `cert_file` and `key_file`
-    # are set. pgproxy reloads both files when they change.
+    # The certificate chain in PEM format. TLS is offered only if `cert_file` and `key_file` are
+    # set, or `ca_secret_file`. pgproxy reloads the certificate and the key when they change.
     cert_file: ""
     # The private key in PEM format.
     key_file: ""
+    # A file with a secret from `pgproxy keygen`, which must be the same on all members. pgproxy
+    # derives the cluster's CA from it. Unless `cert_file` is set, the member issues and renews its
+    # own certificate, for its host name, its addresses and the virtual IPs. `pgproxy ca` prints the
+    # CA's certificate, and that of a second secret on the next line.
+    ca_secret_file: ""
+    # Further host names and IP addresses for the certificate from `ca_secret_file`, such as the DNS
+    # name of the virtual IP or the address of a load balancer.
+    names: []
     # The certificate authorities, in PEM format, for verifying client certificates (HBA method
     # `cert` and option `clientcert`). If it is empty, pgproxy does not request client
     # certificates.

@@ -25,7 +25,7 @@ func (v validator) routes() {
 		v.routePattern(path+".database", r.Database)
 		v.routePattern(path+".user", r.User)
 		v.routePattern(path+".server_name", r.ServerName)
-		if r.ServerName != "" && v.Listen.TLS.CertFile == "" {
+		if r.ServerName != "" && !v.Listen.TLS.HasCertificate() {
 			v.warning(path+".server_name", "never matches, because only clients with TLS send a server name and listen.tls has no certificate")
 		}
 		if first := shadowedBy(r, earlier); first != "" {

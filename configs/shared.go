@@ -26,7 +26,7 @@ const sharedName = "shared configuration"
 var (
 	sharedKeys = slices.Concat(witnessKeys, []string{
 		"pool", "balance", "hold", "limits", "routes", "unrouted", "auth.cache", "auth.stats_users",
-		"listen.max_clients", "listen.startup", "listen.keepalive", "listen.drain", "listen.on_failover", "listen.read_only_fallback",
+		"listen.max_clients", "listen.startup", "listen.keepalive", "listen.tls.names", "listen.drain", "listen.on_failover", "listen.read_only_fallback",
 	})
 	unsharedKeys = []string{"failover.mode", "failover.patroni", "log.format"}
 	// witnessKeys lists the shared sections that a member also uses if it serves no clients.

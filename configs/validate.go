@@ -116,11 +116,16 @@ func (v validator) listen() {
 	v.between("listen.max_clients", l.MaxClients, 1, 1_000_000)
 	oneOf(v, "listen.tls.mode", l.TLS.Mode, admission.TLSDisable, admission.TLSAllow, admission.TLSRequire)
 	v.keyPair("listen.tls", l.TLS.CertFile, l.TLS.KeyFile)
-	if l.TLS.Mode == admission.TLSRequire && l.TLS.CertFile == "" {
-		v.fault("listen.tls.mode", "mode require needs cert_file and key_file")
+	if l.TLS.Mode == admission.TLSRequire && !l.TLS.HasCertificate() {
+		v.fault("listen.tls.mode", "mode require needs cert_file and key_file, or ca_secret_file")
 	}
-	if l.TLS.ClientCAFile != "" && l.TLS.CertFile == "" {
-		v.fault("listen.tls.client_ca_file", "needs cert_file and key_file")
+	if l.TLS.ClientCAFile != "" && !l.TLS.HasCertificate() {
+		v.fault("listen.tls.client_ca_file", "needs cert_file and key_file, or ca_secret_file")
+	}
+	if err := l.TLS.Names.Check(); err != nil {
+		v.fault("listen.tls.names", "%v", err)
+	} else if l.TLS.Names != "" && !l.TLS.Issued() && !v.Witness() {
+		v.warning("listen.tls.names", "has no effect, because clients get no certificate from ca_secret_file")
 	}
 	v.duration("listen.startup.timeout", l.Startup.Timeout, 100*time.Millisecond, 10*time.Minute)
 	v.between("listen.loops", l.Loops, 0, 64)

@@ -58,10 +58,10 @@ func newBalancing(cfg lb.Config) (*lb.Classifier, *lb.Redirects, error) {
 }
 
 // admission returns the settings that apply to clients until they are authenticated.
-func (l *ListenConfig) admission() admission.Config {
+func (l *ListenConfig) admission(issuer admission.Issuer) admission.Config {
 	return admission.Config{
 		Address: l.Address, ReadOnly: l.ReadOnly, UnixSocketDir: l.UnixSocketDir,
-		TLS: l.TLS, Startup: l.Startup, Keepalive: l.Keepalive, ProxyProtocol: l.ProxyProtocol,
+		TLS: l.TLS, Issuer: issuer, Startup: l.Startup, Keepalive: l.Keepalive, ProxyProtocol: l.ProxyProtocol,
 	}
 }
 

@@ -20,7 +20,7 @@ func (s *Server) PrepareReload(cfg Config, monitorPassword string) (use func(), 
 	if err != nil {
 		return nil, err
 	}
-	admitting, err := admission.NewRules(cfg.Listen.admission(), s.log)
+	admitting, err := admission.NewRules(cfg.Listen.admission(s.issuer), s.log)
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/network/hostnames"
+	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
@@ -51,6 +52,8 @@ type Deps struct {
 	GoesOn func(ctx context.Context, backend string, began uint64) bool
 	// Names has the last known addresses of the servers' host names. It may be nil.
 	Names *hostnames.Cache
+	// Issuer provides the certificate for clients if listen.tls asks for one from the cluster's CA. Only New uses it.
+	Issuer admission.Issuer
 	// Sampler samples the servers' WAL positions on demand.
 	Sampler Sampler
 	// HealthStats returns the health check statistics of a backend.

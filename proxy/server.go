@@ -33,6 +33,7 @@ type Server struct {
 	version  string // pgproxy's version
 	log      *slog.Logger
 	admitter *admission.Admitter
+	issuer   admission.Issuer
 	loops    []*eventLoop // created by Run before it accepts clients
 	stalls   stallWatch
 	cancels  *cancel.Registry
@@ -86,12 +87,12 @@ const idRange = 1e6
 
 // New creates a Server. It reads the files that the configuration names, but opens no connections.
 func New(cfg Config, deps Deps) (*Server, error) {
-	s := &Server{version: deps.Version, log: cmp.Or(deps.ServerLogger, deps.Logger), ready: make(chan struct{})}
+	s := &Server{version: deps.Version, issuer: deps.Issuer, log: cmp.Or(deps.ServerLogger, deps.Logger), ready: make(chan struct{})}
 	s.lastID.Store(idRange * (1 + rand.Uint64N(1e9)))
 	s.loopsInUse.Store(1)
 	s.shuffleInterval, _ = time.ParseDuration(os.Getenv(movesVariable)) // 0 if the variable is not set
 	s.clientSockets.Store(int64(descriptorBudget().forClients()))
-	admitting, err := admission.NewRules(cfg.Listen.admission(), s.log)
+	admitting, err := admission.NewRules(cfg.Listen.admission(s.issuer), s.log)
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"net"
 	"os"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -116,5 +117,29 @@ func TestNoResumptionWithoutTheAuthority(t *testing.T) {
 	}
 	if tc.ConnectionState().DidResume {
 		t.Error("the session was resumed")
+	}
+}
+
+// testIssuer is an admission.Issuer whose certificate a test replaces.
+type testIssuer struct {
+	atomic.Pointer[tls.Certificate]
+}
+
+func (i *testIssuer) Certificate() *tls.Certificate { return i.Load() }
+
+// TestIssuedCertificateIsRenewed checks that a renewal takes effect at the next handshake. It must invalidate the
+// tickets, because channel binding uses the certificate of the first handshake.
+func TestIssuedCertificateIsRenewed(t *testing.T) {
+	a, issuer := fake.NewAuthority(t), new(testIssuer)
+	cfg := testConfig(t)
+	cfg.Listen.TLS = admission.TLSConfig{Mode: admission.TLSRequire, CASecretFile: "read by the issuer", ClientCAFile: a.File}
+	cfg.Auth.HBAFile = writeFile(t, "hostssl all all all cert\n")
+	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{Issuer: issuer}, nil)
+	r := newResumer(t, s.Addr(), a, a.Pair("alice"))
+	for round := range 2 {
+		issuer.Store(new(a.Pair("127.0.0.1")))
+		if first, second := r.connect(), r.connect(); first || !second {
+			t.Errorf("with certificate %d, the sessions were resumed: %v and %v, want only the second", round, first, second)
+		}
 	}
 }

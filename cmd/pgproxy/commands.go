@@ -21,6 +21,7 @@ func commands() []*cobra.Command {
 		newDemoCommand(),
 		newSetupSQLCommand(),
 		newKeygenCommand(),
+		newCACommand(),
 		newJoinCommand(),
 		newFormCommand(),
 		newLeaveCommand(),
@@ -36,7 +37,7 @@ func commands() []*cobra.Command {
 
 // tasks lists the groups of the help text, in the order in which a new user needs them, and their commands.
 var tasks = []struct{ title, commands string }{
-	{"Set up a cluster:", "init join form status token"},
+	{"Set up a cluster:", "init join form status token ca"},
 	{"Look at the cluster:", "nodes watchdog health events history sessions pools routing slots report"},
 	{"Make planned changes:", "config promote restart detach attach vip pause resume failover kill upgrade leave"},
 	{"Repair the cluster:", "recover restore adopt takeover"},

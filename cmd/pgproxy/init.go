@@ -23,7 +23,7 @@ Run the command as root, on a host with systemd:
     sudo pgproxy init --vip 10.77.0.100/24
 
 Clients get the same access through pgproxy as on the server. The command derives pgproxy's
-rules for clients from pg_hba.conf, and offers TLS with the server's certificate. Its plan names
+rules for clients from pg_hba.conf, and offers TLS. Its plan names
 each rule that cannot be carried over. If pg_hba.conf is the package's default, every role with a
 password, except superusers and roles with REPLICATION, can log in through pgproxy from any address.
 
@@ -32,6 +32,10 @@ the members to pg_hba.conf, and raises the settings that replication needs. It r
 only if a setting requires that, and then leaves the server under pgproxy instead of its package's
 unit. It writes the files in /etc/pgproxy, starts the service, and prints the commands for the next
 hosts.
+
+Clients get the server's certificate. If the server has none, or only the package's self-signed
+one, they get one from a new CA of the cluster, which pgproxy ca prints. A server without TLS gets
+TLS too, so that replication is encrypted.
 
 The command shows its plan and asks before it changes anything. After an interruption, run it
 again. It refuses a standby, a virtual IP that is in use, a host that was set up in another way,

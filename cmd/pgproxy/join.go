@@ -122,7 +122,8 @@ a switchover that would empty unlogged tables or lose logical slots, unless you 
 
 It never deletes the data directory. It renames it, so that the server does not start again and
 the host can join a cluster with a new token. It deletes the cluster secret, the operator token,
-their copies in /etc/pgproxy, and the secret file of "pgproxy form". The plan names these files.
+the secret of the cluster's CA, their copies in /etc/pgproxy, and the secret file of "pgproxy form".
+The plan names these files.
 
 To remove a host that is lost, run "pgproxy watchdog remove" on another one. If the host returns,
 run "pgproxy leave --local" on it.`,

@@ -131,7 +131,7 @@ var imports = map[string]struct {
 	"cmd/pgproxy/internal/redact": {[]string{"internal/cluster/public"}, "it only needs to recognize pgproxy's own phrases"},
 
 	// The commands that change a host, and their layers. No rule admits a command, so none can import another.
-	"cmd/pgproxy/internal/setup":           {append([]string{"cmd/pgproxy/internal/member", "failover", "failover/agent", "internal/cluster", "internal/cluster/readiness", "internal/joining/founding", "internal/joining/identity", "pcp/cli", "proxy/admission", "proxy/auth", "watchdog", "watchdog/vip"}, belowCommands...), commandsApart},
+	"cmd/pgproxy/internal/setup":           {append([]string{"cmd/pgproxy/internal/member", "failover", "failover/agent", "internal/cluster", "internal/cluster/readiness", "internal/joining/founding", "internal/joining/identity", "internal/postgres/pgwire", "pcp/cli", "proxy/admission", "proxy/auth", "proxy/backend", "watchdog", "watchdog/vip"}, belowCommands...), commandsApart},
 	"cmd/pgproxy/internal/setup/leave":     {append([]string{"failover", "failover/agent", "internal/cluster/readiness", "internal/joining/founding"}, belowCommands...), commandsApart},
 	"cmd/pgproxy/internal/setup/restore":   {append([]string{"failover/agent", "internal/cluster", "proxy"}, belowCommands...), commandsApart},
 	"cmd/pgproxy/internal/setup/upgrade":   {append([]string{"internal/postgres/pgupgrade"}, belowCommands...), commandsApart},

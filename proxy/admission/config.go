@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"net"
@@ -24,8 +25,24 @@ const (
 type TLSConfig struct {
 	CertFile     string  `yaml:"cert_file"`
 	KeyFile      string  `yaml:"key_file"`
+	CASecretFile string  `yaml:"ca_secret_file"`
+	Names        Names   `yaml:"names"`
 	ClientCAFile string  `yaml:"client_ca_file"`
 	Mode         TLSMode `yaml:"mode"`
+}
+
+// HasCertificate reports whether the section names a certificate, or a CA that issues one.
+func (c TLSConfig) HasCertificate() bool { return c.CertFile != "" || c.CASecretFile != "" }
+
+// Issued reports whether clients get a certificate from the cluster's CA.
+func (c TLSConfig) Issued() bool {
+	return c.CertFile == "" && c.CASecretFile != "" && c.Mode != TLSDisable
+}
+
+// An Issuer provides the certificate from the cluster's CA.
+type Issuer interface {
+	// Certificate returns the current certificate, with its Leaf. It must not block.
+	Certificate() *tls.Certificate
 }
 
 // Limits is the configuration section listen.startup. It limits the resources that unauthenticated
@@ -57,6 +74,7 @@ type Config struct {
 	ReadOnly      string // host:port for read-only sessions; empty disables the port
 	UnixSocketDir string // directory for the socket .s.PGSQL.<port>; empty disables it
 	TLS           TLSConfig
+	Issuer        Issuer // required if TLS.Issued
 	Startup       Limits
 	Keepalive     KeepaliveConfig
 	ProxyProtocol Networks // load balancers, whose connections begin with a PROXY header
@@ -73,7 +91,7 @@ type Rules struct {
 
 // NewRules reads the files that the configuration names.
 func NewRules(cfg Config, log *slog.Logger) (*Rules, error) {
-	certs, err := newClientTLS(cfg.TLS, log)
+	certs, err := newClientTLS(cfg.TLS, cfg.Issuer, log)
 	if err != nil {
 		return nil, err
 	}

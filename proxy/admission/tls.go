@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 
 	"github.com/pgproxy/pgproxy/internal/host/certfile"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -15,11 +16,25 @@ import (
 const alpn = "postgresql"
 
 // certificate is a loaded server certificate, with its TLS configuration and channel binding data. It is
-// immutable, except for clientCAs.
+// immutable, except for clientCAs and issued.
 type certificate struct {
 	config    *tls.Config
 	binding   auth.ChannelBinding
 	clientCAs certfile.Watch // faults of the CAs that clients have used with these files, by issuer
+	// issued is the last result of presenting.
+	issued atomic.Pointer[certificate]
+}
+
+// presenting returns a copy of c that presents pair. It returns the same copy while pair stays the same.
+func (c *certificate) presenting(pair *tls.Certificate) *certificate {
+	if last := c.issued.Load(); last != nil && last.config.Certificates[0].Leaf == pair.Leaf {
+		return last
+	}
+	// The fault of a CA must outlast its expiry, after which no handshake with it succeeds.
+	next := &certificate{config: c.config.Clone(), binding: auth.EndpointBinding(pair.Leaf), clientCAs: certfile.Watch{Lasting: true}}
+	next.config.Certificates = []tls.Certificate{*pair}
+	c.issued.Store(next)
+	return next
 }
 
 // noteClient records the CAs on which a client's certificate depends. That certificate itself is left to the client,
@@ -47,16 +62,17 @@ func (a *Admitter) ClientCertificates() []certfile.Fault {
 // the next handshake, without a restart.
 type clientTLS struct {
 	cfg     TLSConfig
+	issuer  Issuer
 	log     *slog.Logger
 	current certfile.Current[*certificate]
 }
 
 // newClientTLS loads the certificate files. It returns nil if TLS is not configured.
-func newClientTLS(cfg TLSConfig, log *slog.Logger) (*clientTLS, error) {
-	if cfg.Mode == TLSDisable || cfg.CertFile == "" && cfg.Mode != TLSRequire {
+func newClientTLS(cfg TLSConfig, issuer Issuer, log *slog.Logger) (*clientTLS, error) {
+	if cfg.Mode == TLSDisable || !cfg.HasCertificate() && cfg.Mode != TLSRequire {
 		return nil, nil
 	}
-	t := &clientTLS{cfg: cfg, log: log}
+	t := &clientTLS{cfg: cfg, issuer: issuer, log: log}
 	if _, err := t.current.Get(t.load, t.files()...); err != nil {
 		return nil, err
 	}
@@ -72,6 +88,9 @@ func (t *clientTLS) files() []string {
 func (t *clientTLS) certificate() *certificate {
 	// newClientTLS has loaded a certificate, so there is always one to fall back on
 	current, _ := t.current.Get(t.reload, t.files()...)
+	if t.cfg.Issued() {
+		return current.presenting(t.issuer.Certificate())
+	}
 	return current
 }
 
@@ -85,18 +104,13 @@ func (t *clientTLS) reload() (*certificate, error) {
 	return next, err
 }
 
-func (t *clientTLS) load() (*certificate, error) {
-	cert, err := certfile.LoadKeyPair(t.cfg.CertFile, t.cfg.KeyFile)
-	if err != nil {
-		return nil, fmt.Errorf("load listen.tls.cert_file and key_file: %w", err)
-	}
+func (t *clientTLS) load() (_ *certificate, err error) {
 	// Session tickets stay enabled, because resumption saves both sides the signature operations. Tickets are
 	// valid only for this certificate, since a reload creates a Config with new ticket keys. crypto/tls
 	// checks the client's certificate again on resumption.
 	config := &tls.Config{
-		Certificates: []tls.Certificate{cert},
-		MinVersion:   tls.VersionTLS12,
-		NextProtos:   []string{alpn},
+		MinVersion: tls.VersionTLS12,
+		NextProtos: []string{alpn},
 		// Use full-size records from the start, so that a write needs as few records and system calls as
 		// possible.
 		DynamicRecordSizingDisabled: true,
@@ -107,6 +121,13 @@ func (t *clientTLS) load() (*certificate, error) {
 		}
 		config.ClientAuth = tls.VerifyClientCertIfGiven
 	}
-	// The fault of a CA must outlast its expiry, after which no handshake with it succeeds.
-	return &certificate{config: config, binding: auth.EndpointBinding(cert.Leaf), clientCAs: certfile.Watch{Lasting: true}}, nil
+	loaded := &certificate{config: config}
+	if t.cfg.Issued() {
+		return loaded, nil
+	}
+	pair, err := certfile.LoadKeyPair(t.cfg.CertFile, t.cfg.KeyFile)
+	if err != nil {
+		return nil, fmt.Errorf("load listen.tls.cert_file and key_file: %w", err)
+	}
+	return loaded.presenting(&pair), nil
 }

@@ -124,6 +124,10 @@ func (s *inUse) logFailure() {
 	}
 }
 
+// ownCertificate gives the server a new certificate of the operator's.
+const ownCertificate = "make-ssl-cert generate-default-snakeoil --force-overwrite; cp /etc/ssl/certs/ssl-cert-snakeoil.pem /etc/ssl/certs/db.pem; " +
+	"pg_conftool 15 main set ssl_cert_file /etc/ssl/certs/db.pem"
+
 // An example is one of the manual's examples for init --config.
 type example struct {
 	heading, port string
@@ -147,7 +151,7 @@ func startInUse(t *testing.T, e example) *inUse {
 	}
 	s.nets["client"] = s.client
 	const rules = "printf 'local all postgres peer\\nhostssl replication copier samenet scram-sha-256\\nhostssl app app 10.77.0.50/32 scram-sha-256\\nhost all all all reject\\n' >" +
-		hbaFile + "; make-ssl-cert generate-default-snakeoil --force-overwrite"
+		hbaFile + "; " + ownCertificate
 	h1 := s.add("h1")
 	h1.server()
 	h1.sql("postgres", accessRoles+"; RESET ALL; CREATE ROLE copier LOGIN REPLICATION PASSWORD '"+password+"'; ALTER SYSTEM SET listen_addresses = '*'")
@@ -251,6 +255,7 @@ func TestToolsAfterInit(t *testing.T) {
 	}
 	m.server()
 	m.sql("app", "CREATE TABLE kept AS SELECT 42 AS n; ALTER ROLE postgres PASSWORD '"+password+"'")
+	m.run(ownCertificate + "; systemctl restart postgresql@15-main")
 	m.refuses("pgproxy init --yes --vip 10.77.0.100 --vip 10.77.0.99", "another machine")
 	plan := m.run("pgproxy init --yes --vip 10.77.0.100")
 	for _, want := range []string{"ANY ADDRESS", "does not cover the virtual IP 10.77.0.100", "use pgproxy restart"} {
@@ -274,7 +279,7 @@ test "$(psql -Atc 'TABLE kept' copy$PGPORT)" = 42`)
 	m.refuses("systemctl reload postgresql@15-main", "not active")
 
 	old := m.run(certificate("9999"))
-	m.run("make-ssl-cert generate-default-snakeoil --force-overwrite; systemctl reload postgresql")
+	m.run(ownCertificate + "; systemctl reload postgresql")
 	m.wait("both ports have the new certificate", "", fmt.Sprintf(`a=$(%s) && test "$a" = "$(%s)" && test "$a" != '%s'`, certificate("5432"), certificate("9999"), strings.TrimSpace(old)))
 
 	m.run("apt-get purge -y pgproxy && ! ls /etc/systemd/system/*.service.d | grep -E 'pg.*conf'")

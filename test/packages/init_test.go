@@ -78,6 +78,8 @@ func TestThreeCommands(t *testing.T) {
 	h4 := boot(t, lab, "h4", debian)
 	h4.put(deb)
 	h4.run(install)
+	h4.runWithInput(h1.run("sudo pgproxy ca"), "cat >ca.crt")
+	h4.awaitVerified("host=10.77.0.100")
 	w := startWriter(t, client)
 	h4.run("umask 077; sudo " + printedJoins(t, h1.run("sudo pgproxy token"), 1)[0] + " --yes")
 	h4.run("sudo -u postgres cat /etc/systemd/system/" + serverUnit + ".d/zz-pgproxy.conf")

@@ -85,7 +85,7 @@ func (l *life) check() {
 	l.compare("build", l.checkBuild)
 	l.compare("files", l.checkFiles)
 	l.compare("rules", func(name string) error {
-		return errors.Join(l.checkAccess(addressOf(name)+":5432"), l.checkAccess(addressOf(name)+":9999"))
+		return errors.Join(l.checkAccess(addressOf(name)+":5432"), l.checkAccess(addressOf(name)+":9999"), l.checkIssued(name))
 	})
 	l.until("the virtual IP has the rules", func() error { return l.checkAccess(virtualIP + ":9999") })
 	l.changeData(virtualIP + ":9999")
@@ -148,7 +148,9 @@ func (l *life) readSettings(name string) (map[string]string, error) {
 	settings := map[string]string{}
 	for row := range strings.Lines(l.withoutVersion(rows)) {
 		key, value, _ := strings.Cut(strings.TrimSuffix(row, "\n"), "|")
-		settings[key] = value
+		if l.hasTLS() || key != "ssl_cert_file" && key != "ssl_key_file" { // A host that joins keeps the certificate of Debian's package.
+			settings[key] = value
+		}
 	}
 	return settings, err
 }
@@ -180,6 +182,20 @@ func (l *life) checkFiles(name string) error {
 	}
 	if out, err := l.hosts[name].try("", l.script(script)); err != nil || out != "" {
 		return errors.Join(errors.New(out), err)
+	}
+	return nil
+}
+
+// checkIssued returns an error unless a member has a certificate for the virtual IP from the cluster's CA, if the
+// servers had none.
+func (l *life) checkIssued(name string) error {
+	if l.hasTLS() {
+		return nil
+	}
+	out, err := l.hosts[name].try("", "pgproxy ca >/run/ca.crt && openssl s_client -starttls postgres -connect "+addressOf(name)+
+		":9999 -CAfile /run/ca.crt -verify_return_error -verify_ip "+virtualIP)
+	if err != nil {
+		return fmt.Errorf("verify the certificate: %w: %s", err, out)
 	}
 	return nil
 }

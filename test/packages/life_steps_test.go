@@ -58,6 +58,9 @@ func (l *life) found() {
 	}
 	l.want.settings["wal_log_hints"] = "on" // pg_rewind needs it, so init sets it.
 	l.want.settings["hot_standby_feedback"] = "on"
+	if !l.has("group-access") { // A private key would break the backups of the group.
+		l.want.settings["ssl"] = "on"
+	}
 	if !l.archives() {
 		return
 	}

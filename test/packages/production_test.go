@@ -49,12 +49,11 @@ func TestBeforeProduction(t *testing.T) {
 	h1 := c.hosts["h1"]
 	h1.server()
 	h1.sql("app", "CREATE TABLE orders ()")
-	h1.run(`cd /nfs && openssl req -x509 -newkey rsa:2048 -nodes -keyout server.key -out server.crt -subj /CN=db -addext subjectAltName=IP:10.77.0.100`)
 	deb, _ := newDeb(t)
 	install, _, _ := threeCommands(t)
 	c.all(func(_ string, m *machine) {
 		m.put(deb)
-		m.run("cp /nfs/server.* . && cp server.crt ca.crt && " + install)
+		m.run(install)
 	})
 	printed := c.initAndJoin(founding{})
 	h1.awaitHealthy("h1")

@@ -12,5 +12,8 @@
 //
 // Verification does not use the clock, so hosts can connect even if their clocks disagree.
 //
+// A ClientAuthority is derived in the same way, but from a secret of its own, so that clients keep their CA file
+// when the members' secret is rotated. Its certificates name hosts, and expire.
+//
 // The package starts no goroutines.
 package identity

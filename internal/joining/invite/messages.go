@@ -84,6 +84,7 @@ type Preview struct {
 	Strict          bool     `json:"strict,omitempty"`           // failover.synchronous is strict
 	HBABlock        bool     `json:"hba_block,omitempty"`        // the primary's pg_hba.conf has pgproxy's block
 	BlockNeedsTLS   bool     `json:"block_needs_tls,omitempty"`  // that block has hostssl lines
+	ServerTLS       bool     `json:"server_tls,omitempty"`       // Member's server has ssl = on
 	HBARules        []string `json:"hba_rules,omitempty"`        // the primary's other rules, without passwords
 	// ServerFiles maps each key of listen.tls that names a file of Member's server to the server's setting for that
 	// file. These files are not sent. The new host uses those of its own server.

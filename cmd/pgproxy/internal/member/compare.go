@@ -24,7 +24,7 @@ type compared struct {
 // file reports that.
 func newCompared(f *activeConfig) (c compared) {
 	c.plain, c.texts = f.Compared()
-	for _, key := range []string{"auth.user_file", "auth.password_file", "listen.tls.client_ca_file"} {
+	for _, key := range []string{"auth.user_file", "auth.password_file", "listen.tls.ca_secret_file", "listen.tls.client_ca_file"} {
 		if file, ok := f.files[key]; ok {
 			c.texts[key] = string(file.content[:])
 		}

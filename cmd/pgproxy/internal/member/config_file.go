@@ -130,6 +130,11 @@ func checkFiles(f *configs.File) {
 		}
 	}
 	checkKeyPair(f, "listen.tls", c.Listen.TLS.CertFile, c.Listen.TLS.KeyFile)
+	if file := c.Listen.TLS.CASecretFile; file != "" {
+		if _, err := ReadAuthorities(file); err != nil {
+			f.AddFault("listen.tls.ca_secret_file", "%v", err)
+		}
+	}
 	checkAuthorities(f, "listen.tls.client_ca_file", c.Listen.TLS.ClientCAFile)
 	checkKeyPair(f, "backend_tls", c.BackendTLS.CertFile, c.BackendTLS.KeyFile)
 	checkAuthorities(f, "backend_tls.ca_file", c.BackendTLS.CAFile)

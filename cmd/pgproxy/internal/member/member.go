@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"slices"
 	"sync"
@@ -90,6 +91,7 @@ type member struct {
 	shared      *sharing           // nil if the member has no configuration file
 	secrets     secrets            // active secrets; after startup, only the reloader uses them
 	identity    *identity.Identity // nil without a watchdog section
+	issuer      issuer
 
 	draining               sync.Mutex // held from the start of a drain of sessions until their address has moved
 	leaving                atomic.Bool
@@ -124,6 +126,12 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, link
 	if m.secrets, err = readSecrets(cfg); err != nil {
 		return nil, err
 	}
+	m.issuer.addresses = net.InterfaceAddrs
+	useCertificate, err := m.issuer.prepare(cfg)
+	if err != nil {
+		return nil, err
+	}
+	useCertificate()
 	if err := m.newMain(); err != nil {
 		return nil, err
 	}
@@ -159,6 +167,7 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, link
 func (m *member) newMain() (err error) {
 	deps := stackDeps{name: configs.MainCluster, began: m.began, log: slog.New(mainHandler{m.log.Handler(), &m.namesMain}), host: m}
 	deps.newUpstream = func(cfg proxy.Config, deps proxy.Deps) (_ *proxy.Upstream, err error) {
+		deps.Issuer = &m.issuer
 		if m.proxyServer, err = proxy.New(cfg, deps); err != nil {
 			return nil, err
 		}
@@ -232,6 +241,7 @@ func (m *member) run(ctx context.Context) error {
 	start("changes", m.forwardChanges)
 	start("systemd", m.updateSystemdStatus)
 	start("reach", m.reach.Run)
+	start("certificate", m.renewCertificate)
 	if m.cut != nil {
 		start("cut", m.cut.Run)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/joining/founding"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
 	"github.com/pgproxy/pgproxy/internal/postgres/hbablock"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
@@ -90,6 +91,7 @@ func (m *member) offerPlace(p *invite.Preview) {
 			p.ClientVIPs = append(p.ClientVIPs, v.Address)
 		}
 	}
+	p.ServerTLS = c.Agent != nil && pgconf.IsOn(serverSettings(c.Agent)["ssl"])
 	s := m.main.watchdog.State()
 	p.Sites, p.VIPSites = s.Sites, map[string]string{}
 	p.Lease, p.Heartbeat, p.LeaderLease = m.cfg.Watchdog.Lease, m.cfg.Watchdog.Heartbeat, m.cfg.Watchdog.LeaderLease

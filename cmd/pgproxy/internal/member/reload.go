@@ -120,7 +120,8 @@ func referencedFiles(c *configs.Config) map[string]string {
 		"auth.hba_file": c.Auth.HBAFile, "auth.ident_file": c.Auth.IdentFile, "auth.password_file": c.Auth.PasswordFile, "auth.user_file": c.Auth.UserFile,
 		"monitor.password_file": c.Monitor.PasswordFile, "pcp.token_file": c.PCP.TokenFile, "pcp.pgpool.users_file": c.PCP.Pgpool.UsersFile,
 		"listen.tls.cert_file": c.Listen.TLS.CertFile, "listen.tls.key_file": c.Listen.TLS.KeyFile, "listen.tls.client_ca_file": c.Listen.TLS.ClientCAFile,
-		"backend_tls.cert_file": c.BackendTLS.CertFile, "backend_tls.key_file": c.BackendTLS.KeyFile, "backend_tls.ca_file": c.BackendTLS.CAFile,
+		"listen.tls.ca_secret_file": c.Listen.TLS.CASecretFile,
+		"backend_tls.cert_file":     c.BackendTLS.CertFile, "backend_tls.key_file": c.BackendTLS.KeyFile, "backend_tls.ca_file": c.BackendTLS.CAFile,
 	}
 	if p := c.Failover.Patroni; p != nil {
 		paths["failover.patroni.password_file"] = p.PasswordFile
@@ -227,6 +228,10 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
+	useCertificate, err := m.issuer.prepare(now.Config)
+	if err != nil {
+		return pcp.Reloaded{}, err
+	}
 	useMain, err := m.main.prepareReload(now)
 	if err != nil {
 		return pcp.Reloaded{}, err
@@ -246,6 +251,7 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 
 	clusters.begin()
 	clusters.awaitAdded()
+	useCertificate() // The rules of useMain may need the certificate.
 	useMain()
 	useAddresses()
 	clusters.finish()

@@ -85,7 +85,7 @@ func EarlierSetUp(c *configs.Config, path string) string {
 	}
 	config, _ := readConfigText(path) // The reload reports a file that cannot be read.
 	byInit := earlier.Found() || strings.HasPrefix(string(config), WrittenBy)
-	if t := c.Listen.TLS; byInit && t.CertFile == "" && t.Mode != admission.TLSDisable && pgconf.IsOn(settings["ssl"]) {
+	if t := c.Listen.TLS; byInit && !t.HasCertificate() && t.Mode != admission.TLSDisable && pgconf.IsOn(settings["ssl"]) {
 		open = append(open, "pgproxy offers no TLS although the server does")
 	}
 	if byInit && c.Failover.Mode == failover.ModeManaged {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
 )
 
 // TestStatusPortProxyHeader checks that only a load balancer may send a PROXY header, and that it need not.
@@ -20,7 +22,7 @@ func TestStatusPortProxyHeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	const balancer, other = "127.0.0.5", "127.0.0.6"
-	s := newStatusServer("", prometheus.NewRegistry(), nil, func(*http.ServeMux) {}, func() (*tls.Certificate, error) { return selfSignedCertificate("h1") })
+	s := newStatusServer("", prometheus.NewRegistry(), nil, func(*http.ServeMux) {}, func() (*tls.Certificate, error) { return identity.SelfSigned("h1") })
 	s.isBalancer = func(from netip.Addr) bool { return from.String() == balancer }
 	ended := make(chan error, 1)
 	go func() { ended <- s.serve(t.Context(), listener) }()

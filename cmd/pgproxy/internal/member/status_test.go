@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
 )
 
 // TestStatusPortIsBounded checks that a client that holds many connections loses its oldest ones to new
@@ -85,7 +87,7 @@ func TestStatusPortTakesBoth(t *testing.T) {
 	page := func(mux *http.ServeMux) {
 		mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.TLS != nil) })
 	}
-	s := newStatusServer("", prometheus.NewRegistry(), nil, page, func() (*tls.Certificate, error) { return selfSignedCertificate("h1") })
+	s := newStatusServer("", prometheus.NewRegistry(), nil, page, func() (*tls.Certificate, error) { return identity.SelfSigned("h1") })
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- s.serve(ctx, listener) }()

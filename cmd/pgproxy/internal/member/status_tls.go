@@ -3,22 +3,16 @@ package member
 import (
 	"cmp"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"fmt"
-	"math/big"
 	"net"
 	"net/http"
 	"net/netip"
 	"sync"
-	"time"
 
 	"github.com/pgproxy/pgproxy/internal/host/certfile"
 	"github.com/pgproxy/pgproxy/internal/host/cpulimit"
+	"github.com/pgproxy/pgproxy/internal/joining/identity"
 	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 )
 
@@ -131,10 +125,13 @@ func pageTLS(certificate func() (*tls.Certificate, error)) *tls.Config {
 // pageCertificate returns a function that provides the certificate of listen.tls, or a self-signed one if
 // none is configured.
 func (m *member) pageCertificate() func() (*tls.Certificate, error) {
-	own := sync.OnceValues(func() (*tls.Certificate, error) { return selfSignedCertificate(m.cfg.Name) })
+	own := sync.OnceValues(func() (*tls.Certificate, error) { return identity.SelfSigned(cmp.Or(m.cfg.Name, "pgproxy")) })
 	var current certfile.Current[*tls.Certificate]
 	return func() (*tls.Certificate, error) {
 		files := m.running().Listen.TLS
+		if files.Issued() {
+			return m.issuer.Certificate(), nil
+		}
 		if files.CertFile == "" {
 			return own()
 		}
@@ -146,24 +143,4 @@ func (m *member) pageCertificate() func() (*tls.Certificate, error) {
 			return &c, nil
 		}, files.CertFile, files.KeyFile)
 	}
-}
-
-// selfSignedCertificate creates a certificate with a new key that is never stored. It uses ECDSA because
-// browsers do not support Ed25519.
-func selfSignedCertificate(name string) (*tls.Certificate, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, fmt.Errorf("generate key: %w", err)
-	}
-	now := time.Now()
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(now.UnixNano()), Subject: pkix.Name{CommonName: cmp.Or(name, "pgproxy")},
-		NotBefore: now.AddDate(0, 0, -1), NotAfter: now.AddDate(10, 0, 0),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		return nil, fmt.Errorf("create certificate: %w", err)
-	}
-	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, nil
 }

@@ -30,6 +30,8 @@ type access struct {
 	own     string      // text without the lines of pgproxy init
 	rules   []auth.Line // the rules in own
 	earlier hbablock.Earlier
+
+	newAuthority bool // set by planAuthority
 }
 
 // inspectAccess reads the server's rules as they were before any run of pgproxy init.
@@ -81,6 +83,9 @@ func (a *access) derive() (string, []carriedRule) {
 
 // addKeys adds the keys for client rules and TLS that the operator has not set.
 func (a *access) addKeys(file mapping) mapping {
+	if a.newAuthority {
+		file = file.with("listen.tls.ca_secret_file", host.CASecretFile)
+	}
 	if a.usesServerCertificate() {
 		file = file.with("listen.tls.cert_file", a.tlsFile("ssl_cert_file")).with("listen.tls.key_file", a.tlsFile("ssl_key_file"))
 	}

@@ -151,6 +151,7 @@ func (c *Init) plan(ctx context.Context, first firstHost, server *host.Server, d
 	if err != nil {
 		return dialog.Plan{}, err
 	}
+	authority := a.planAuthority()
 	config := render(initHeader, a.addKeys(d.file))
 	warnings, filesErr := checkFiles(server.Owner, config, d.given)
 	roles, rolesErr := c.roleStep(server, found)
@@ -169,6 +170,7 @@ func (c *Init) plan(ctx context.Context, first firstHost, server *host.Server, d
 	if err := addConnectionShare(ctx, &plan, server, found); err != nil {
 		return dialog.Plan{}, err
 	}
+	plan.Add(slices.Concat(a.serverTLSSteps(ctx, host.OwnBackend(d.cfg).Address), authority)...)
 	write := c.configStep(server.Owner, config, d.given.mode)
 	write.Details = slices.Concat(write.Details, warnings, addressNotes)
 	if d.cfg.Failover.Synchronous == "strict" {

@@ -11,7 +11,6 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
@@ -27,7 +26,7 @@ const initHeader = member.WrittenBy + "init. This file describes only this host;
 
 // derivedKeys lists the keys that init chooses unless the operator has set them. A repeated init does not compare
 // them, because they depend on the running server or on the release.
-var derivedKeys = []string{"agent.log_file", "auth.hba_file", "listen.tls.cert_file", "listen.tls.key_file", "listen.tls.client_ca_file", "watchdog.two_hosts"}
+var derivedKeys = []string{"agent.log_file", "auth.hba_file", "listen.tls.cert_file", "listen.tls.key_file", "listen.tls.ca_secret_file", "listen.tls.client_ca_file", "watchdog.two_hosts"}
 
 // reservedKeys lists the keys that the operator's file must not have, with the advice for each.
 var reservedKeys = [][2]string{
@@ -171,7 +170,9 @@ func (c *Init) configuration(h firstHost, s *host.Server, given givenKeys) (mapp
 		file = file.with("vip", h.vips)
 	}
 	f := configs.Parse(host.ConfigFile, []byte(render(initHeader, file)))
-	return file, f.Config, given.invalid(f.Faults)
+	// The mode require needs a certificate, which depends on the server. checkFiles reports its absence later.
+	needsCertificate := func(f configs.Fault) bool { return f.Path == "listen.tls.mode" && file.text(f.Path) == "require" }
+	return file, f.Config, given.invalid(slices.DeleteFunc(f.Faults, needsCertificate))
 }
 
 // agentKeys returns the keys of the section agent that describe the server.
@@ -192,6 +193,7 @@ func checkFiles(owner hostfs.Owner, config string, given givenKeys) (warnings []
 	}
 	planned := func(fault configs.Fault) bool {
 		return slices.Contains([]string{"monitor.password_file", "agent.replication.password_file", "watchdog.secret_file"}, fault.Path) ||
+			fault.Path == "listen.tls.ca_secret_file" && given.keys.get(fault.Path) == nil && !hostfs.Exists(host.CASecretFile) ||
 			fault.Path == "auth.hba_file" && given.keys.get(fault.Path) == nil
 	}
 	for _, w := range slices.DeleteFunc(f.Warnings, planned) {
@@ -199,7 +201,7 @@ func checkFiles(owner hostfs.Owner, config string, given givenKeys) (warnings []
 	}
 	faults := slices.DeleteFunc(f.Faults, planned)
 	err = given.invalid(faults)
-	if slices.ContainsFunc(faults, func(f configs.Fault) bool { return strings.HasPrefix(f.Path, "listen.tls.") }) && given.keys.get("listen.tls.cert_file") == nil {
+	if slices.ContainsFunc(faults, func(f configs.Fault) bool { return f.Path == "listen.tls.cert_file" || f.Path == "listen.tls.key_file" }) && given.keys.get("listen.tls.cert_file") == nil {
 		err = fmt.Errorf("%w\npgproxy cannot use the server's certificate, perhaps because its key has a passphrase; set listen.tls yourself", err)
 	}
 	return warnings, err

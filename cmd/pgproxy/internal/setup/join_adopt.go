@@ -144,6 +144,9 @@ func (j *joining) adoptionSteps(ctx context.Context, p *invite.Preview) ([]dialo
 	if p.Needs.Feedback {
 		settings = append(feedbackSteps(s, j.adopted.found), settings...)
 	}
+	if p.ServerTLS {
+		settings = append(settings, j.adopted.serverTLSSteps(ctx, j.host.backend.text("address"))...)
+	}
 	return slices.Concat([]dialog.Step{rules}, settings, []dialog.Step{s.HandOver(j.blockFile(p))}), nil
 }
 

@@ -66,7 +66,7 @@ type translation struct {
 // preferInstalledCertificate gives up the self-signed certificate of Debian's package if this host has a certificate
 // and a key where the primary's settings name them. Clients that verify the primary would refuse the self-signed one.
 func (t *translation) preferInstalledCertificate(auto []byte) {
-	if filepath.Base(t.own["ssl_cert_file"]) != "ssl-cert-snakeoil.pem" {
+	if filepath.Base(t.own["ssl_cert_file"]) != debianCertificate {
 		return
 	}
 	without := *t

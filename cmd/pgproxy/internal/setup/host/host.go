@@ -17,6 +17,7 @@ const (
 	ConfigFile              = ConfigDirectory + "/pgproxy.yaml"
 	ClientRulesFile         = ConfigDirectory + "/hba.conf"
 	SecretFile              = ConfigDirectory + "/secret"
+	CASecretFile            = ConfigDirectory + "/ca.secret"
 	MonitorPasswordFile     = ConfigDirectory + "/monitor.password"
 	ReplicationPasswordFile = ConfigDirectory + "/repl.password"
 	StateDirectory          = "/var/lib/pgproxy"

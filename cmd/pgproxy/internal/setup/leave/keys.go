@@ -16,9 +16,10 @@ import (
 const cloudInitSecret = "/root/form.secret"
 
 // keyFiles returns the files on this host with which it could join again. The token counts, because it can create a join token.
+// The result also has the secret of the CA, with which the host could pose as the cluster.
 func (l *leaving) keyFiles() []string {
 	candidates := append(hostfs.Glob(host.ConfigDirectory, "*"), hostfs.ReadText(host.FormSecretRecord), cloudInitSecret)
-	return filesWithKeys(candidates, l.cfg.PCP.TokenFile, l.cfg.Watchdog.SecretFile)
+	return filesWithKeys(candidates, l.cfg.Listen.TLS.CASecretFile, l.cfg.PCP.TokenFile, l.cfg.Watchdog.SecretFile)
 }
 
 // filesWithKeys returns the candidates that have a key of the files in originals, or the secret from which pgproxy form

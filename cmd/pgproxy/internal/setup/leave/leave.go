@@ -125,7 +125,7 @@ func (l *leaving) hostSteps() []dialog.Step {
 	}
 	forget, keys := dialog.Step{Title: "Delete this host's copy of the cluster state and of the secrets"}, l.keyFiles()
 	for _, path := range keys {
-		forget.Details = append(forget.Details, "delete "+path+", with which a host can join")
+		forget.Details = append(forget.Details, "delete "+path+", with which a host can join the cluster or pose as it")
 	}
 	forget.Details = append(forget.Details, "keep the configuration as "+host.ConfigFile+afterLeave)
 	forget.Do = func(context.Context) error { return l.forget(keys) }
@@ -170,7 +170,7 @@ func (l *leaving) forget(keys []string) error {
 	err = errors.Join(err, host.ForgetShared(c.DataDir))
 	for _, path := range keys {
 		if err := hostfs.Controller(path).Remove(path); err != nil { // It may be on a read-only mount.
-			l.Printf("Delete %s yourself, because a host can join with it (%v).\n", path, err)
+			l.Printf("Delete %s yourself, because a host can join the cluster or pose as it with that file (%v).\n", path, err)
 		}
 	}
 	var joined host.Delivery
