@@ -16,7 +16,7 @@ import (
 // others.
 var restarts = []string{
 	"name", "data_dir", "listen.address", "listen.unix_socket_dir", "listen.driver", "listen.loops", "failover.mode",
-	"agent", "watchdog", "pcp", "metrics", "log.format",
+	"agent", "watchdog", "pcp", "metrics.listen", "log.format",
 }
 
 // membership matches the keys of the watchdog section that a reload applies nevertheless.

@@ -17,7 +17,7 @@ import (
 // hostKeys lists the keys and sections that Compared omits. The first row belongs to a host. The members compare the
 // second row by other means, because a difference there is a problem.
 var hostKeys = []string{
-	"name", "site", "data_dir", "listen.unix_socket_dir", "listen.driver", "listen.loops", "agent", "watchdog.listen", "watchdog.bootstrap", "watchdog.fence", "pcp", "metrics",
+	"name", "site", "data_dir", "listen.unix_socket_dir", "listen.driver", "listen.loops", "agent", "watchdog.listen", "watchdog.bootstrap", "watchdog.fence", "pcp", "metrics.listen",
 	"backends", "vip", "watchdog.members", "watchdog.secret_file", "watchdog.lease", "watchdog.two_hosts", "failover.mode",
 }
 

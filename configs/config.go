@@ -11,6 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
+	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/backend"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -49,6 +50,8 @@ type Config struct {
 // MetricsConfig is the `metrics` section.
 type MetricsConfig struct {
 	Listen string `yaml:"listen"` // host:port; empty disables the status port
+	// Networks lists the networks that may read the status page and the metrics, in addition to those of the members.
+	Networks admission.Networks `yaml:"networks"`
 }
 
 // LogLevel is the minimum severity that is logged.

@@ -78,6 +78,7 @@ func ParseShared(name string, data []byte, shared map[string]string) *File {
 		if _, own := f.positions[view.entry+".auth.hba_file"]; own {
 			view.Config.Auth.SharedRules = ""
 		}
+		_, view.Config.Auth.NetworksOfEntry = f.positions[view.entry+".auth.networks"]
 		view.resolvePaths()
 		view.validate(patterns, func(path string) bool { return d.failed(view.entry + "." + path) })
 	})

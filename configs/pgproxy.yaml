@@ -49,7 +49,7 @@ listen:
   # The networks or addresses of load balancers, such as `[10.0.0.0/24]`. Their connections must
   # begin with a PROXY protocol header of version 1 or 2, and pgproxy uses the client address in
   # it. A header from any other address is refused. Every host in these networks can claim any
-  # client address. On the status port (`metrics.listen`), the header is optional and ignored.
+  # client address. On the status port (`metrics.listen`), the header is optional.
   proxy_protocol: []
   # The maximum number of concurrent client connections. Further clients are refused with SQLSTATE
   # 53300. A low limit on open files (`LimitNOFILE`) lowers this maximum. Range: 1 to 1000000.
@@ -119,8 +119,12 @@ auth:
   # A file with rules in the syntax of PostgreSQL 16's `pg_hba.conf`. If it is empty, built-in
   # rules apply. They require scram-sha-256, and reject physical replication and pgproxy's own
   # roles. They admit superusers, replication roles and roles that can look up passwords only from
-  # the local host.
+  # the local host, and other roles from the networks of the members' hosts and from `networks`.
   hba_file: ""
+  # Further networks or addresses from which the built-in rules admit clients, such as
+  # `[10.2.0.0/16]`, or `[all]`. Other rules use them only in lines with the address
+  # `auth.networks`, which `pgproxy init` writes.
+  networks: []
   # A file with user name maps in the syntax of `pg_ident.conf`, for the HBA option `map`.
   ident_file: ""
   # The query that looks up a password verifier. It runs as the monitor role, with the user name
@@ -705,6 +709,10 @@ pcp:
 metrics:
   # The TCP address, which accepts both HTTP and HTTPS. Empty disables it.
   listen: "*:9719"
+  # The networks or addresses that may read the status page and the metrics, in addition to the
+  # networks of the members' hosts. Example: `[10.3.0.7]`, or `[all]`. Others need the token in
+  # `pcp.token_file`, and otherwise get only the status of `/healthz` and `/readyz`.
+  networks: []
 
 # The pgproxy log, which goes to standard error.
 log:

@@ -63,7 +63,7 @@ func TestSchemaAcceptsExamples(t *testing.T) {
 	if err := validate(uncommented()); err != nil {
 		t.Errorf("the schema rejects pgproxy.yaml: %v", err)
 	}
-	for pattern, want := range map[string]int{"../README.md": 1, "../docs/*.md": 100, "testdata/*.good.yaml": 3} {
+	for pattern, want := range map[string]int{"../docs/*.md": 100, "testdata/*.good.yaml": 3} {
 		files, err := filepath.Glob(pattern)
 		if err != nil {
 			t.Fatal(err)

@@ -25,12 +25,12 @@ const sharedName = "shared configuration"
 // a host or needs a restart, and the keys with which pgproxy connects to the servers.
 var (
 	sharedKeys = slices.Concat(witnessKeys, []string{
-		"pool", "balance", "hold", "limits", "routes", "unrouted", "auth.cache", "auth.stats_users",
+		"pool", "balance", "hold", "limits", "routes", "unrouted", "auth.cache", "auth.stats_users", cluster.ClientNetworks,
 		"listen.max_clients", "listen.startup", "listen.keepalive", "listen.tls.names", "listen.drain", "listen.on_failover", "listen.read_only_fallback",
 	})
 	unsharedKeys = []string{"failover.mode", "failover.patroni", "log.format"}
 	// witnessKeys lists the shared sections that a member also uses if it serves no clients.
-	witnessKeys = []string{"failover", "health", "log", "on_event"}
+	witnessKeys = []string{"failover", "health", "log", "on_event", cluster.StatusNetworks}
 )
 
 // SharedCopies returns the paths of a member's copies of the shared configuration: one in data_dir, and one in a

@@ -87,6 +87,8 @@ func (v validator) validate() {
 	}
 	oneOf(v, "pcp.pgpool.version", v.PCP.Pgpool.Version, pcp.Pgpool43, pcp.Pgpool44)
 	v.optionalListener("metrics.listen", v.Metrics.Listen)
+	v.networks(cluster.StatusNetworks, v.Metrics.Networks)
+	v.networks(cluster.ClientNetworks, v.Auth.Networks)
 	v.eachPortConflict(func(l, other Listener) {
 		if l.Key != pcpListen { // a conflict on pcp.listen is only a warning
 			v.fault(l.Key, "the port is already used by %s (%s)", other.Key, other.Address)
@@ -95,6 +97,12 @@ func (v validator) validate() {
 	v.duration("log.slow", v.Log.Slow, 0, day)
 	oneOf(v, "log.level", v.Log.Level, LogDebug, LogInfo, LogWarn, LogError)
 	oneOf(v, "log.format", v.Log.Format, LogText, LogJSON)
+}
+
+func (v validator) networks(path string, list admission.Networks) {
+	if _, err := list.ParseOrAll(); err != nil {
+		v.fault(path, "%v", err)
+	}
 }
 
 func (v validator) listen() {

@@ -289,7 +289,7 @@ func logLevel(c cluster.Command) slog.Level {
 		cluster.KindDetach, cluster.KindAttach, cluster.KindAdvance, cluster.KindHold, cluster.KindSync,
 		cluster.KindRecover, cluster.KindRecovered, cluster.KindSetFailover, cluster.KindFormat, cluster.KindPause, cluster.KindLoss, cluster.KindFault,
 		cluster.KindSessionsEnded, cluster.KindWALGivenUp, cluster.KindCrashed, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys, cluster.KindResumeStrict, cluster.KindHost,
-		cluster.KindCatchUp, cluster.KindSites, cluster.KindOutbox, cluster.KindMarks,
+		cluster.KindCatchUp, cluster.KindSites, cluster.KindNetworks, cluster.KindOutbox, cluster.KindMarks,
 		cluster.KindClaim, cluster.KindShare, cluster.KindReversed, cluster.KindLogical, cluster.KindForgetSlots, cluster.KindTolerance, cluster.KindSilences,
 		cluster.KindMaxLoss:
 	case cluster.KindRestart, cluster.KindRestartStandby:

@@ -132,6 +132,13 @@ func (d *SharedDeps) next(o ConfigChange, reports cluster.Reports) (*cluster.Sha
 		if values, err = d.Values("document", *o.Document); err != nil {
 			return nil, err
 		}
+		// A document from before an upgrade must not lock out the clients for which the upgrade has set these keys. An
+		// edit, which names its revision, has shown them to the operator.
+		for _, key := range d.Current().OpenKeys() {
+			if _, named := values[key]; !named && o.Revision == nil {
+				values[key] = cluster.Everywhere
+			}
+		}
 	}
 	rejected := rejectedKeys(reports)
 	for _, key := range o.Unset {

@@ -24,3 +24,25 @@ func TestLongDocumentIsRefusedEarly(t *testing.T) {
 		}
 	}
 }
+
+// TestDocumentKeepsEarlierAccess checks that a document from before an upgrade locks no client out, and that an operator can.
+func TestDocumentKeepsEarlierAccess(t *testing.T) {
+	current := &cluster.Shared{Revision: 1, Values: map[string]string{cluster.ClientNetworks: cluster.Everywhere}}
+	d := SharedDeps{
+		Current: func() *cluster.Shared { return current },
+		Values: func(_, text string) (map[string]string, error) {
+			if text == "" {
+				return map[string]string{}, nil
+			}
+			return map[string]string{cluster.ClientNetworks: text}, nil
+		},
+		Text: func(values map[string]string) string { return values[cluster.ClientNetworks] },
+	}
+	for want, change := range map[string]ConfigChange{
+		cluster.Everywhere: {Document: new("")}, "[]": {Document: new("[]")}, "": {Document: new(""), Revision: &current.Revision},
+	} {
+		if next, err := d.next(change, nil); err != nil || next.Values[cluster.ClientNetworks] != want {
+			t.Errorf("next = %+v, %v; want the value %q", next, err, want)
+		}
+	}
+}

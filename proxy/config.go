@@ -94,6 +94,10 @@ type ListenConfig struct {
 type AuthConfig struct {
 	HBAFile   string `yaml:"hba_file"`   // file in pg_hba.conf syntax; empty selects auth.DefaultHBA
 	IdentFile string `yaml:"ident_file"` // file in pg_ident.conf syntax; empty means no user name maps
+	// Networks lists the networks that the built-in rules admit in addition to those of the members. NetworksOfEntry is
+	// true if an entry of clusters has its own value.
+	Networks        admission.Networks `yaml:"networks"`
+	NetworksOfEntry bool               `yaml:"-"`
 	// Query is a custom auth query, or empty for the built-in one. It takes the user name as $1 and returns
 	// the name, the password verifier, whether the role can log in, and the expiry time.
 	Query    string        `yaml:"query"`

@@ -88,22 +88,35 @@ func newRules(cfg *Config, monitorPassword string) (*backend.Rules, error) {
 	})
 }
 
-// loadHBA loads the HBA rules and the user name maps. It returns the built-in rules if auth.hba_file is not
-// set.
+// loadHBA loads the HBA rules and the user name maps.
 func loadHBA(cfg *Config) (*auth.HBA, *auth.IdentMap, error) {
 	maps, err := loadFile("auth.ident_file", cfg.Auth.IdentFile, auth.ParseIdentMap)
 	if err != nil {
 		return nil, nil, err
 	}
-	switch {
-	case cfg.Auth.SharedRules != "":
-		hba, err := auth.ParseSharedHBA(cfg.Auth.SharedRules, cluster.ClientRules)
-		return hba, maps, err
-	case cfg.Auth.HBAFile == "":
-		return auth.DefaultHBA(cfg.OwnRoles...), maps, nil
-	}
-	hba, err := loadFile("auth.hba_file", cfg.Auth.HBAFile, auth.ParseHBA)
+	hba, err := cfg.Auth.Rules(cfg.OwnRoles...)
 	return hba, maps, err
+}
+
+// BuiltIn reports whether the built-in rules apply.
+func (c *AuthConfig) BuiltIn() bool { return c.HBAFile == "" && c.SharedRules == "" }
+
+// Rules loads the rules for clients. ownRoles is the argument of auth.DefaultHBA.
+func (c *AuthConfig) Rules(ownRoles ...string) (hba *auth.HBA, err error) {
+	networks, err := c.Networks.ParseOrAll()
+	switch {
+	case err != nil:
+	case c.BuiltIn():
+		hba = auth.DefaultHBA(ownRoles...)
+	case c.SharedRules != "":
+		hba, err = auth.ParseSharedHBA(c.SharedRules, cluster.ClientRules)
+	default:
+		hba, err = loadFile("auth.hba_file", c.HBAFile, auth.ParseHBA)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return hba.WithListed(auth.Listed{Networks: networks, OfEntry: c.NetworksOfEntry}), nil
 }
 
 // loadFile parses the file at path. key is the configuration key to name in errors. It returns nil if path is

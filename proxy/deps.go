@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"math"
+	"net/netip"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -65,6 +66,8 @@ type Deps struct {
 	// of them. Both may be nil.
 	OtherMembers func() []string
 	AskForRoom   func(ctx context.Context, member string, request []byte) error
+	// Nearby reports whether the built-in rules admit an address as part of a member's network. It must not block, and may be nil.
+	Nearby func(netip.Addr) bool
 	// LoggedIn is called with the server process of each new connection. It must not block, and may be nil.
 	LoggedIn func(address string, pid uint32)
 	// Version is the pgproxy version that SHOW pool_version reports.

@@ -45,6 +45,8 @@ func TestWhatServersTellOfRoles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	listed := auth.Listed{Networks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}
+	l.cluster.Auth.SetRules(l.cluster.Settings().HBA.WithListed(listed), nil)
 	start := func(user string) auth.Method {
 		x := l.cluster.Auth.Prepare(auth.ConnInfo{Remote: netip.MustParseAddr("192.0.2.1"), User: user, Database: pgtest.AppDatabase})
 		access := l.cluster.Accounts(t.Context(), auth.AccountName{User: user, Database: pgtest.AppDatabase})

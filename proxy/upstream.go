@@ -99,6 +99,7 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 		Builtins:       &s.builtins,
 		LoggedIn:       deps.LoggedIn,
 		OtherMembers:   deps.OtherMembers,
+		Nearby:         deps.Nearby,
 		AskForRoom:     deps.AskForRoom,
 		EndReplaced:    u.endReplacedSessions,
 		WatchSetting:   deps.WatchSetting,

@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"net"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -55,7 +56,8 @@ Use --servers to log in to every server as the monitor role, run the health chec
 version and the role's privileges. It then tries the logins whose passwords pgproxy stores: those
 of the routes with a fixed role, of auth.password_file and of auth.user_file. If the file has an
 agent section, it also checks the prerequisites for a failover, in every failover.mode. It warns
-if reads are balanced to a standby without hot_standby_feedback.
+if reads are balanced to a standby without hot_standby_feedback, and if pgproxy admits clients that
+a server on this host refuses. For that, the user must be able to read the server's pg_hba.conf.
 
 The exit status is 0 if the file is valid, even with warnings, and 1 if it has errors or cannot
 be read.`,
@@ -126,6 +128,10 @@ func (c *checkCommand) Run(ctx context.Context) error {
 		notices = noticesOf(f.Config, c.Cluster, notices)
 	}
 	for _, notice := range notices {
+		if cluster, note, ok := strings.Cut(notice, member.NoteMark); ok && (cluster == "" || onlyCluster.MatchString(cluster)) {
+			notes = append(notes, cluster+note)
+			continue
+		}
 		fmt.Fprintf(c.Stderr, "warning: %s\n", pcp.Brief(notice))
 	}
 	for _, note := range notes {
@@ -136,6 +142,9 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	}
 	return nil
 }
+
+// onlyCluster matches the prefix of a line about an entry of clusters.
+var onlyCluster = regexp.MustCompile(`^` + member.NoticePrefix + `\S+: $`)
 
 // versionsFirst returns the warnings without duplicates. Those about unsupported PostgreSQL versions come first,
 // because they explain the others.
@@ -190,7 +199,10 @@ func queryRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error
 // describeDifferences lists the keys in which cfg differs from the active configuration, and whether each
 // needs a reload or a restart.
 func describeDifferences(running *pcp.Running, cfg *configs.Config) string {
-	changed, restart := configs.Differ(running.Keys, configs.KeysOf(cfg))
+	keys, defaults := configs.KeysOf(cfg), configs.KeysOf(configs.Default())
+	changed, restart := configs.Differ(running.Keys, keys)
+	// An earlier release lacks the keys that were added since.
+	changed = slices.DeleteFunc(changed, func(path string) bool { return running.Keys[path] == "" && keys[path] == defaults[path] })
 	if len(changed) == 0 {
 		return fmt.Sprintf("%s is running with this configuration\n", running.Member)
 	}

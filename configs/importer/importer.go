@@ -106,7 +106,7 @@ func Import(path string, o Options) (*Result, error) {
 			"backend_tls.mode: verify-full allows it")
 	}
 	t.addDifference("pgproxy opens a few server connections outside the pools, as the role " + monitorRole +
-		", and serves metrics and a status page on port 9719 of all addresses (metrics.listen)")
+		", and serves metrics and a status page on port 9719 to the networks of its hosts (metrics.networks adds others)")
 	return t.result()
 }
 

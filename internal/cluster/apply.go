@@ -79,6 +79,7 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindResumeStrict:   (*edit).resumeStrict,
 	KindCatchUp:        (*edit).setCatchUp,
 	KindHost:           (*edit).setHost,
+	KindNetworks:       (*edit).setNetworks,
 	KindOutbox:         (*edit).changeOutbox,
 	KindClaim:          (*edit).claim,
 	KindMarks:          (*edit).setMarks,

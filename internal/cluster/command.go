@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -121,6 +122,7 @@ const (
 	KindCrashed       // records that Backend has crashed and restarted
 	KindMaxLoss       // sets State.MaxLoss to MaxLoss
 	KindDamaged       // records that Backend has returned the error in Reason for a damaged page; Off withdraws that
+	KindNetworks      // records Networks as those of the host of Member
 )
 
 var kindNames = []string{
@@ -183,6 +185,7 @@ var kindNames = []string{
 	KindCrashed:        "crashed",
 	KindMaxLoss:        "max loss",
 	KindDamaged:        "damaged",
+	KindNetworks:       "networks",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -276,6 +279,8 @@ type Command struct {
 	Unlogged bool `json:"unlogged,omitempty"` // the KindBegin of a switchover sets Operation.Unlogged
 	// The following fields require Release150.
 	MaxLoss time.Duration `json:"max_loss,omitempty"` // used by KindMaxLoss
+	// The following fields require Release160.
+	Networks []netip.Prefix `json:"networks,omitempty"` // used by KindNetworks
 }
 
 // For returns the command in the form that s can store. Below Release110, that replaces Cause with its sentence.
@@ -301,6 +306,8 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
+	case c.Kind >= KindNetworks, c.Networks != nil:
+		return Release160
 	case c.Kind >= KindMaxLoss, c.MaxLoss != 0, c.Marks != nil && c.Marks.Commits != nil, c.Problem == ProblemCommitsKept, c.Problem == ProblemDamaged,
 		c.Cause.Is(cause.OldDataGone):
 		return Release150
@@ -434,6 +441,8 @@ func (c Command) String() string {
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindDowngrade, KindUnknown:
 	case KindTolerance:
 		fmt.Fprintf(&b, " %v", c.Tolerance)
+	case KindNetworks:
+		fmt.Fprintf(&b, " of %s: %v", c.Member, c.Networks)
 	case KindMaxLoss:
 		fmt.Fprintf(&b, " %s", DescribeMaxLoss(c.MaxLoss))
 	case KindSilences:

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"maps"
+	"net/netip"
 	"reflect"
 	"slices"
 	"testing"
@@ -292,6 +293,9 @@ func drawCommand(t *rapid.T, s *State) Command {
 		c.Tolerance = time.Duration(rapid.IntRange(-1, 2).Draw(t, "tolerance")) * time.Second
 	case KindMaxLoss:
 		c.MaxLoss = time.Duration(rapid.IntRange(-1, 2).Draw(t, "limit")) * time.Minute
+	case KindNetworks:
+		c.Member = rapid.SampledFrom([]string{"", "a", "b"}).Draw(t, "member")
+		c.Networks = rapid.SampledFrom([][]netip.Prefix{nil, {netip.MustParsePrefix("10.0.0.0/24"), netip.MustParsePrefix("fd00::/64")}}).Draw(t, "networks")
 	case KindDamaged:
 		c.Off = rapid.Bool().Draw(t, "off")
 	case KindSilences:

@@ -23,7 +23,11 @@ var frozenLevels = []int{Release150}
 // unreleased lists the fields and values that no released level has, in the form of those files. Add a line only after
 // you have made sure that no member writes the field or value while State.Format is a released level:
 // Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
-var unreleased []string
+var unreleased = []string{
+	"cluster.Command networks,omitempty []netip.Prefix",
+	"cluster.Kind = networks",
+	"cluster.State networks,omitempty map[string][]netip.Prefix",
+}
 
 // TestReleasedLevelsAreFrozen compares the fields and values of State and Command with those of the releases. A member
 // with such a release stops at a field or kind that it does not know.

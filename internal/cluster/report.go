@@ -79,6 +79,8 @@ type Report struct {
 	HBAFault string `json:"hba_fault,omitempty"`
 	// EarlierSetUp describes the risks that an earlier pgproxy init has left on the member's host, or is empty.
 	EarlierSetUp string `json:"earlier_set_up,omitempty"`
+	// OpenKeys lists those of AccessKeys that the member treats as Everywhere, because an earlier release has set it up.
+	OpenKeys []string `json:"open_keys,omitempty"`
 	// BootFault describes the units that systemd would wrongly start or leave out at the host's next boot, or is empty.
 	BootFault string `json:"boot_fault,omitempty"`
 	// ServerUnit is the unit of PostgreSQL's package in which the member's server runs, although its agent would start

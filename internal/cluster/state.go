@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -131,6 +132,9 @@ type State struct {
 	// Hosts holds what the members have published from their files, the most recently changed entry first.
 	Hosts      []Host `json:"hosts,omitempty"`
 	HostsEpoch uint64 `json:"hosts_epoch,omitempty"` // epoch of the last change of Hosts
+	// Networks has the networks of each member's host. It is immutable, and requires Release160. While it is empty, a cluster
+	// of an earlier release has not recorded its access in the shared configuration.
+	Networks map[string][]netip.Prefix `json:"networks,omitempty"`
 	// Outbox holds the notices for the hooks of on_event. It is nil if no member has a hook.
 	Outbox *Outbox `json:"outbox,omitempty"`
 	// Claims lists the join tokens that hosts have used recently, oldest first.

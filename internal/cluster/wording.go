@@ -1,6 +1,10 @@
 package cluster
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
+)
 
 // A wording is a set of texts for events and problems. In a text, %s stands for the detail.
 type wording struct {
@@ -18,12 +22,12 @@ var currentWording = wording{
 
 // problemText returns the text of a problem with its detail filled in.
 func (w wording) problemText(kind ProblemKind, detail string) string {
-	return strings.Replace(w.problem(kind), "%s", detail, 1)
+	return cause.Fill(w.problem(kind), detail, cause.HiddenProblem(kind.String()))
 }
 
 // eventText returns the text of an event, followed by its reason if it has one.
 func (w wording) eventText(e Event) string {
-	text := strings.Replace(w.event(e.Kind), "%s", e.Detail, 1)
+	text := cause.Fill(w.event(e.Kind), e.Detail, "an event of the kind "+e.Kind.String()+" has occurred (see pgproxy events)")
 	switch e.Kind {
 	case EventTrouble:
 		text = w.problemText(e.Problem, e.Detail)

@@ -115,6 +115,9 @@ func (p *Page) PrepareToken(token string) (use func(), err error) {
 	return func() { p.token.Set(token) }, nil
 }
 
+// HasToken reports whether a request has arrived over TLS and carries the operator token.
+func (p *Page) HasToken(r *http.Request) bool { return r.TLS != nil && p.token.ShownBy(r) }
+
 // withShortTimeout limits each call of ask to reportsTimeout, because the leader may just have been lost.
 func withShortTimeout(ask func(context.Context) (map[string]cluster.Reported, error)) func(context.Context) (map[string]cluster.Reported, error) {
 	return func(ctx context.Context) (map[string]cluster.Reported, error) {

@@ -41,6 +41,17 @@ func (n Networks) Parse() ([]netip.Prefix, error) {
 	return all, nil
 }
 
+// ParseOrAll is like Parse, but also accepts the word all for every address.
+func (n Networks) ParseOrAll() ([]netip.Prefix, error) {
+	items := strings.Fields(string(n))
+	for i, text := range items {
+		if text == "all" {
+			items[i] = "0.0.0.0/0 ::/0"
+		}
+	}
+	return Networks(strings.Join(items, " ")).Parse()
+}
+
 // isBalancer reports whether connections from the address must begin with a PROXY header.
 func (r *Rules) isBalancer(from netip.Addr) bool {
 	return slices.ContainsFunc(*r.balancers, func(n netip.Prefix) bool { return n.Contains(from.Unmap().WithZone("")) })

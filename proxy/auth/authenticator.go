@@ -108,7 +108,7 @@ func (x *Exchange) startIsNonBlocking() bool {
 	if !x.fromFile() && (x.current.Fresh == nil || !x.auth.store.fresh(x.current.Asked)) {
 		return false
 	}
-	v := x.rules.hba.visit(context.Background(), x.conn, x.current, Directory{})
+	v := x.rules.hba.visit(context.Background(), x.conn, x.current, Directory{Nearby: x.auth.directory.Nearby})
 	v.nonBlocking = true
 	rule, err := v.rule()
 	if err != nil || rule.ClientCert != ClientCertNone {

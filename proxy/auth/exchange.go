@@ -76,8 +76,8 @@ func (x *Exchange) Start(ctx context.Context) Step {
 		}
 	}
 	if x.Rule.Method == MethodReject {
-		if x.Rule.Hint != "" {
-			x.auth.rejected.record(x.conn)
+		if x.Rule.Hint == defaultHint {
+			x.Rule.Advice = x.auth.rejected.record(x.conn)
 		}
 		return Step{Fail: x.Rule.reject(x.conn)}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"regexp"
+	"strings"
 
 	"github.com/jackc/pgerrcode"
 )
@@ -90,6 +91,7 @@ type Rule struct {
 	Line     int
 	Implicit bool   // true if no line matched; Method is then MethodReject
 	Hint     string // hint to send to a rejected client
+	Advice   string // how the operator can admit a rejected client, for the pgproxy log
 
 	ldap *ldapDirectory // set only for MethodLDAP
 }
@@ -97,6 +99,7 @@ type Rule struct {
 // HBA holds the rules of a pg_hba.conf. It is immutable.
 type HBA struct {
 	entries []entry
+	listed  Listed
 
 	// interfaces returns this host's addresses and their networks, for samehost and samenet. As in
 	// PostgreSQL, it is called each time such a rule is checked, because the addresses can change.
@@ -170,7 +173,9 @@ const (
 	addressRange
 	addressSameHost
 	addressSameNet
-	addressName // a host name, or a domain suffix if it starts with a dot
+	addressName   // a host name, or a domain suffix if it starts with a dot
+	addressListed // the keyword ListedNetworks
+	addressNearby // Directory.Nearby, or else like samenet; built-in rules only
 )
 
 // addressMatch is the parsed address field. The mask of a range is stored as an address, because PostgreSQL
@@ -186,6 +191,7 @@ func (h *HBA) NamesOtherHosts() bool {
 	for _, e := range h.entries {
 		switch a := e.address; {
 		case a.kind == addressNone, a.kind == addressSameHost, a.kind == addressName && a.name == "localhost":
+		case a.kind == addressListed && len(h.listed.Networks) == 0:
 		case a.kind == addressRange && a.base.IsLoopback() && a.mask.AsSlice()[0] == 0xff:
 		default:
 			return true
@@ -216,8 +222,8 @@ func (r Rule) reject(c ConnInfo) *Error {
 	default:
 		e.Message = fmt.Sprintf("pg_hba.conf rejects connection for host \"%s\", user \"%s\", database \"%s\", %s", host, c.User, c.Database, encryption)
 	}
-	if !r.Implicit {
-		e.Log = r.matched()
+	if e.Log = r.Advice; !r.Implicit {
+		e.Log = strings.TrimSuffix(r.matched()+"; "+r.Advice, "; ")
 	}
 	return e
 }

@@ -12,7 +12,8 @@ import (
 const defaultHint = "pgproxy's built-in rules reject physical replication and pgproxy's own roles. Superusers and roles that can replicate or read password verifiers may connect only from pgproxy's host. Set auth.hba_file to replace these rules."
 
 // defaultRules is the text of DefaultHBA. "own" stands for pgproxy's own roles. "privileged" stands for
-// superusers, roles with REPLICATION, and roles that may call pgproxy.user_lookup.
+// superusers, roles with REPLICATION, and roles that may call pgproxy.user_lookup. "samenet" includes the networks of the
+// other members.
 const defaultRules = `
 local  replication  all                      reject
 host   replication  all         all          reject
@@ -21,10 +22,11 @@ host   all          own         all          reject
 local  all          all                      scram-sha-256
 host   all          all         127.0.0.0/8  scram-sha-256
 host   all          privileged  all          reject
-host   all          all         all          scram-sha-256`
+host   all          all         auth.networks  scram-sha-256
+host   all          all         samenet      scram-sha-256`
 
 // DefaultHBA returns the rules that apply if auth.hba_file is not set. Clients authenticate with
-// scram-sha-256, and physical replication is rejected.
+// scram-sha-256, and physical replication is rejected. They must be in a network of a member, or in ListedNetworks.
 //
 // Roles that can read or copy all data may connect only from this host. The servers' own address rules cannot
 // protect those roles, because the servers see pgproxy's address instead of the client's.
@@ -44,6 +46,9 @@ func DefaultHBA(own ...string) *HBA {
 			e.users = ours
 		case "privileged":
 			e.users = []nameMatch{{kind: namePrivileged}}
+		}
+		if e.address.kind == addressSameNet {
+			e.address.kind = addressNearby
 		}
 		if e.rule.Method == MethodReject {
 			e.rule.Hint = defaultHint
@@ -70,9 +75,10 @@ type rejectedClients struct {
 	lines []string // pg_hba.conf lines that would allow those clients
 }
 
-func (k *rejectedClients) record(c ConnInfo) {
+// record adds a client, and returns the advice for the pgproxy log.
+func (k *rejectedClients) record(c ConnInfo) string {
 	if !Queryable(c.User) || strings.ContainsFunc(c.User, unicode.IsControl) {
-		return // the name is not a valid role name, or would corrupt the line
+		return "" // the name is not a valid role name, or would corrupt the line
 	}
 	database, line := "all", ""
 	if c.Replication {
@@ -89,6 +95,7 @@ func (k *rejectedClients) record(c ConnInfo) {
 	if len(k.lines) < maxRejectedClients && !slices.Contains(k.lines, line) {
 		k.lines = append(k.lines, line)
 	}
+	return "to admit it, run pgproxy config set client_rules=@FILE with this line, followed by the rules for all other clients: " + line
 }
 
 // Notices returns a message for each client that the built-in rules have rejected since startup, up to

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"net/netip"
 	"os"
 	"regexp"
 	"strings"
@@ -28,8 +29,10 @@ func TestDocumentedRules(t *testing.T) {
 		}
 		return r.Method
 	}
-	builtIn := DefaultHBA("pgproxy", "repl")
-	for _, from := range []string{"local", "host=127.0.0.1", "host=::1", "host=10.3.0.1"} {
+	listed := Listed{Networks: []netip.Prefix{netip.MustParsePrefix("10.3.0.0/24")}}
+	builtIn := DefaultHBA("pgproxy", "repl").WithListed(listed)
+	documented = documented.WithListed(listed)
+	for _, from := range []string{"local", "host=127.0.0.1", "host=::1", "host=10.3.0.1", "host=203.0.113.9"} {
 		for _, who := range []string{"user=alice", "user=postgres super", "user=pgproxy verifiers", "user=repl replicates"} {
 			for _, to := range []string{" db=app ", " replication "} {
 				client := from + to + who

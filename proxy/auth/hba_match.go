@@ -27,6 +27,9 @@ type Directory struct {
 	Unverified func() bool
 	// Restoring reports whether pgproxy restore has stopped the servers. It may be nil.
 	Restoring func() bool
+	// Nearby reports whether the built-in rules admit an address as part of a member's network. It must not block, and may
+	// be nil.
+	Nearby func(netip.Addr) bool
 	// Resolver looks up host names. If it is nil, net.DefaultResolver is used.
 	Resolver Resolver
 	// Authorities holds the CAs for verifying LDAP servers. If it is nil, the system's CAs are used.
@@ -85,18 +88,31 @@ func (v *hbaLookup) rule() (Rule, error) {
 	// The address is normalized here instead of in the constructor, HBA.visit. That keeps the constructor
 	// small enough to inline, so that a nonblocking hbaLookup needs no heap allocation.
 	v.addr = v.conn.Remote.Unmap().WithZone("")
+	found, passed := Rule{Method: MethodReject, Implicit: true}, v.hba.entries
 	for i := range v.hba.entries {
 		e := &v.hba.entries[i]
-		matches := e.transport.matches(v.conn) && v.matchAddress(e.address) &&
-			slices.ContainsFunc(e.databases, v.matchDatabase) && slices.ContainsFunc(e.users, v.matchUser)
-		if v.err != nil {
-			return Rule{}, v.err
+		if e.transport.matches(v.conn) && v.matchAddress(e.address) && v.matchNames(e) {
+			found, passed = e.rule, passed[:i]
+			break
 		}
-		if matches {
-			return e.rule, nil
+		if v.err != nil {
+			break
 		}
 	}
-	return Rule{Method: MethodReject, Implicit: true}, nil
+	if found.Method == MethodReject && v.err == nil && v.lacksListing(passed) {
+		found.Hint, found.Advice = unlistedHint, v.hba.listed.advice(v.addr)
+	}
+	if v.err != nil {
+		return Rule{}, v.err
+	}
+	return found, nil
+}
+
+// matchNames reports whether a line matches the client's database and role. A line that admits ListedNetworks matches no
+// privileged role, so that the key means the same in a file as in the built-in rules.
+func (v *hbaLookup) matchNames(e *entry) bool {
+	return slices.ContainsFunc(e.databases, v.matchDatabase) && slices.ContainsFunc(e.users, v.matchUser) &&
+		(e.address.kind != addressListed || e.rule.Method == MethodReject || !v.matchUser(nameMatch{kind: namePrivileged}))
 }
 
 // WantCertificates returns an error for each rule that requires a client certificate. It is meant for
@@ -193,7 +209,12 @@ func (v *hbaLookup) matchAddress(m addressMatch) bool {
 		return sameUnderMask(v.addr, m.base, m.mask)
 	case addressName:
 		return v.matchHost(m.name)
-	case addressSameHost, addressSameNet:
+	case addressListed:
+		return slices.ContainsFunc(v.hba.listed.Networks, func(n netip.Prefix) bool { return n.Contains(v.addr) })
+	case addressSameHost, addressSameNet, addressNearby:
+		if m.kind == addressNearby && v.dir.Nearby != nil && v.dir.Nearby(v.addr) {
+			return true
+		}
 		if v.abortIfNonBlocking() {
 			return false
 		}
@@ -207,7 +228,7 @@ func (v *hbaLookup) matchAddress(m addressMatch) bool {
 			if own == v.addr {
 				return true
 			}
-			if m.kind == addressSameNet && netip.PrefixFrom(own, p.Bits()).Contains(v.addr) {
+			if m.kind != addressSameHost && netip.PrefixFrom(own, p.Bits()).Contains(v.addr) {
 				return true
 			}
 		}

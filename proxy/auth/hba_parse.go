@@ -175,6 +175,8 @@ func (p *hbaParser) address(fields [][]token) (m addressMatch, rest [][]token, o
 		return addressMatch{kind: addressSameHost}, rest, true
 	case t.is("samenet"):
 		return addressMatch{kind: addressSameNet}, rest, true
+	case t.is(ListedNetworks):
+		return addressMatch{kind: addressListed}, rest, true
 	}
 	if strings.Contains(t.text, "/") {
 		prefix, err := netip.ParsePrefix(t.text)

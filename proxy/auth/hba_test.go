@@ -124,7 +124,7 @@ func TestHBA(t *testing.T) {
 				}
 				return h.describe()
 			case "default":
-				h = DefaultHBA("pgproxy", "repl")
+				h = DefaultHBA("pgproxy", "repl").WithListed(Listed{Networks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}})
 				return h.describe()
 			case "match":
 				var out strings.Builder
@@ -228,6 +228,10 @@ func (h *HBA) describe() string {
 			b.WriteString(" <all>")
 		case addressRange:
 			fmt.Fprintf(&b, " %s mask %s", e.address.base, e.address.mask)
+		case addressListed:
+			b.WriteString(" <listed>")
+		case addressNearby:
+			b.WriteString(" <nearby>")
 		case addressSameHost:
 			b.WriteString(" <samehost>")
 		case addressSameNet:

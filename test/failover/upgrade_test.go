@@ -52,8 +52,13 @@ func TestUpgrade(t *testing.T) {
 			break
 		}
 		checkMixedSharing(configTest{restartTest{t, in}}, i+1)
+		configTest{restartTest{t, in}}.run(h, "config set auth.networks=[10.9.0.0/16]", false, "only after all members")
 		failOver(ctx, t, in, w)
 	}
+	await.True(t, "status names the command that narrows the recorded access", func() bool {
+		out, _ := in.Hosts[0].PCP(ctx, "status") // Only the text matters.
+		return strings.Contains(out, "pgproxy config set 'auth.networks=")
+	})
 	w.AwaitWrite(time.Now())
 	w.Finish(0)
 }

@@ -258,7 +258,7 @@ func TestToolsAfterInit(t *testing.T) {
 	m.run(ownCertificate + "; systemctl restart postgresql@15-main")
 	m.refuses("pgproxy init --yes --vip 10.77.0.100 --vip 10.77.0.99", "another machine")
 	plan := m.run("pgproxy init --yes --vip 10.77.0.100")
-	for _, want := range []string{"ANY ADDRESS", "does not cover the virtual IP 10.77.0.100", "use pgproxy restart"} {
+	for _, want := range []string{"to every database from 10.77.0.0/24", "does not cover the virtual IP 10.77.0.100", "use pgproxy restart"} {
 		if !strings.Contains(plan, want) {
 			t.Errorf("the plan lacks %q:\n%s", want, plan)
 		}

@@ -78,16 +78,19 @@ func (m *machine) server() {
 	cd; echo "*:*:*:*:` + password + `" >.pgpass; chmod 600 .pgpass`)
 }
 
-// installPooler runs the commands of the README's section on the pooler in order, and installs its configuration. It
+// installPooler runs the commands of the manual's section on a pooler by hand in order, and installs its configuration. It
 // returns the output of the last psql query.
 func (m *machine) installPooler() (answer string) {
 	m.t.Helper()
-	text := section(m.t, "../README.md", "Install only the pooler")
+	text := section(m.t, "installation-by-hand.md", "A pooler by hand")
 	session := ""
 	done := 0
 	for _, part := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$|^    ([^\n]+)$").FindAllStringSubmatch(text, -1) {
 		switch config, line := part[1], part[2]; {
 		case config != "":
+			if m.hasOldPackage() { // Releases before 1.6.0 lack the key.
+				config = regexp.MustCompile(`(?m)^auth: .*\n`).ReplaceAllString(config, "")
+			}
 			m.runWithInput(config, "cat >/etc/pgproxy/pgproxy.yaml")
 		case strings.HasPrefix(line, "sudo dnf "): // This line is for RPM-based distributions.
 			continue
@@ -104,9 +107,14 @@ func (m *machine) installPooler() (answer string) {
 		done++
 	}
 	if done < 9 {
-		m.t.Fatalf("%d steps found in the README's section on the pooler, want at least 9", done)
+		m.t.Fatalf("%d steps found in the section on a pooler by hand, want at least 9", done)
 	}
 	return answer
+}
+
+// hasOldPackage reports whether the installed package is one from oldDeb.
+func (m *machine) hasOldPackage() bool {
+	return strings.HasPrefix(m.run("pgproxy version"), "pgproxy 0.9.0, ")
 }
 
 // files lists the files below dir on the machine, with their owners, modes and checksums.
@@ -114,7 +122,7 @@ func (m *machine) files(dir string) string {
 	return m.run("find " + dir + ` -printf '%p %u:%g %m %l\n' | sort; find ` + dir + " -type f -exec sha256sum {} + | sort -k 2")
 }
 
-// TestInstallAndRemove checks that the README's steps lead from a clean host to a successful query through
+// TestInstallAndRemove checks that the manual's steps lead from a clean host to a successful query through
 // pgproxy, and that removing the package does not affect PostgreSQL.
 func TestInstallAndRemove(t *testing.T) {
 	t.Parallel()

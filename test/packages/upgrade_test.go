@@ -78,15 +78,35 @@ func TestUpgradeCluster(t *testing.T) {
 	}
 }
 
-// TestUpgradeAlone upgrades the single-host installation that the README describes.
+// TestUpgradeAlone upgrades the single-host installation that the manual describes. A client and a scraper in another
+// network keep their access until the operator narrows it.
 func TestUpgradeAlone(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
-	m := boot(t, network(t), "h1", debian)
+	lab := network(t)
+	m := boot(t, lab, "h1", debian)
+	far := addFarHost(t, lab, "far", "172.20.0.5/24")
 	m.put(oldDeb(t, installation.LastRelease))
 	m.server()
 	m.installPooler()
 	m.upgrade()
+	expect := func(when string, want bool) {
+		t.Helper()
+		code, _ := getStatusPort(t, far, "/metrics")
+		if got := (login{far, "app", "app", false, password}).admitted(t, "10.77.0.11:9999"); got != want || (code == 200) != want {
+			t.Errorf("%s: the client is admitted: %v, and the scraper gets %d; want %v for both", when, got, code, want)
+		}
+	}
+	expect("after the upgrade", true)
+	const advice = `pgproxy config set 'auth.networks=\[NETWORK, ...\]' 'metrics.networks=\[NETWORK, ...\]'`
+	m.awaitOutput("pgproxy status", advice)
+	m.awaitOutput("pgproxy check 2>&1", advice)
+	m.run("echo 'pool: {size: 7}' | pgproxy config apply - && systemctl restart pgproxy")
+	m.wait("a client gets in", "", "psql -h localhost -p 9999 -U app -c 'SELECT 1' app")
+	expect("after config apply and a restart", true)
+	m.run("pgproxy config unset auth.networks metrics.networks")
+	m.run("systemctl restart pgproxy && pgproxy status --wait 1m >status && ! grep networks status")
+	expect("after config unset and a restart", false)
 }
 
 // upgradeAndGoBack upgrades all hosts but one, and then returns them to the earlier package.

@@ -15,8 +15,13 @@ config:
     address: "*:9999"
     # A whole number of s, m, min or h. The pods' grace period follows this value.
     drain: 30s
+  # By default, pgproxy admits only its own pod's network. The chart cannot know the other nodes' networks, and leaves the
+  # choice of clients and scrapers to the Service and your NetworkPolicy. To narrow that, list networks in place of `all`.
+  auth:
+    networks: [all]
   metrics:
     listen: "*:9719"
+    networks: [all]
   monitor:
     user: pgproxy
     password_file: monitor.password

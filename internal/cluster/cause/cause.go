@@ -28,7 +28,7 @@ type Cause struct {
 	Members   []string      `json:"members,omitempty"`
 	Address   string        `json:"address,omitempty"`   // virtual IP
 	Operation string        `json:"operation,omitempty"` // "failover" or "switchover"
-	Operator  string        `json:"operator,omitempty"`
+	Operator  string        `json:"operator,omitempty"`  // the exception: without authentication, it is "an operator"
 	Duration  time.Duration `json:"duration,omitempty"`
 	Timeline  uint32        `json:"timeline,omitempty"`
 	SQLState  string        `json:"sqlstate,omitempty"`
@@ -44,6 +44,26 @@ type Cause struct {
 
 // Hidden replaces text that only operators may read.
 const Hidden = "(see pgproxy status)"
+
+// Fill puts a detail in place of %s in the text of a problem or an event. Hidden cannot stand for a part of a sentence, so
+// Fill returns instead if that would happen.
+func Fill(text, detail, instead string) string {
+	before, after, ok := strings.Cut(text, "%s")
+	switch {
+	case !ok:
+		return text
+	case detail != Hidden, strings.HasSuffix(before, ": "):
+		return before + detail + after
+	case strings.HasSuffix(before, " (") && after == ")":
+		return strings.TrimSuffix(before, " (")
+	}
+	return instead
+}
+
+// HiddenProblem is the last argument of Fill for a kind of problem.
+func HiddenProblem(kind string) string {
+	return "there is a problem of the kind " + cmp.Or(kind, "unknown") + " " + Hidden
+}
 
 // Quote returns a Cause for a text that has no code, or nil if the text is empty.
 func Quote(text string) *Cause {
@@ -93,7 +113,7 @@ func (c *Cause) render(preferred, others map[Code]string) string {
 		value := c.field(name, func(inner *Cause) string { return inner.render(preferred, others) })
 		switch {
 		case value == Hidden && fixed != "":
-			fixed = strings.TrimRight(fixed, ":; ") + " "
+			fixed = strings.TrimSuffix(strings.TrimRight(fixed, ":; "), ", and") + " "
 		case value == "" && name == "error":
 			fixed = strings.TrimRight(fixed, ":; ")
 		}

@@ -2,9 +2,9 @@ package diagnosis
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster/public"
 )
 
@@ -67,7 +67,7 @@ func (k Kind) text(detail string) string {
 	if p.Kind.UnmarshalText([]byte(k.Name)) == nil {
 		return p.Text()
 	}
-	return strings.Replace(k.Text, "%s", detail, 1)
+	return cause.Fill(k.Text, detail, cause.HiddenProblem(k.Name))
 }
 
 // publicDetail returns the public form of a detail. An empty detail stays empty.

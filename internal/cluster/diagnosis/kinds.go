@@ -36,7 +36,7 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "Commits on $backend would wait for a missing synchronous standby"},
 	},
 	{
-		Name:    "address_unavailable",
+		Name: "address_unavailable", Public: public.Always("a virtual IP " + public.Hidden),
 		Meaning: "No member holds a virtual IP, or clients cannot connect to it.",
 		Remedy:  "Check the network interface, the service's capabilities and the firewall on that host.",
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "Clients cannot connect to a virtual IP"},
@@ -373,7 +373,7 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "5m", Summary: "PostgreSQL on $backend needs a restart after an update"},
 	},
 	{
-		Name:    "not_ready",
+		Name: "not_ready", Public: public.Abilities,
 		Meaning: "The [check of each minute](failover.md#will-the-next-failover-work) has twice found a defect that would make the next failover, switchover, rejoin or restart fail.",
 		Remedy:  "Follow the advice in `pgproxy status`. The problem ends within about ten seconds.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend is not ready for a failover or a restart"},
@@ -570,7 +570,7 @@ var Kinds = []Kind{
 		Remedy:  "Run `pgproxy restart` when it is convenient.",
 	},
 	{
-		Name: "server_in_unit", Severity: Note,
+		Name: "server_in_unit", Severity: Note, Public: public.Always("the unit of its package " + public.Hidden),
 		Text:    "an update of PostgreSQL would stop the primary and cause a failover, because it runs in %s",
 		Meaning: "The primary runs in its package's [systemd unit](start-stop.md#systemd), which the package stops during a [minor update](upgrades.md#postgresql-minor-upgrade).",
 		Remedy:  "Run `pgproxy restart` before the next update.",
@@ -598,6 +598,12 @@ var Kinds = []Kind{
 		Text:    "the set-up by pgproxy init needs an update: %s; run pgproxy init --update on this host (docs/existing-server.md)",
 		Meaning: "An earlier `pgproxy init` has admitted more clients than the server did, offers them no TLS, or lets systemd start the server or unmount its volume too early.",
 		Remedy:  "Follow [these steps](old-releases.md#clusters-from-an-earlier-init).",
+	},
+	{
+		Name: "open_access", Severity: Note,
+		Text:    "every address is admitted, as before release 1.6.0: %s",
+		Meaning: "`auth.networks` or `metrics.networks` is `[all]`, with which an upgrade has kept the access of an earlier release.",
+		Remedy:  "[Name your networks](security.md#admitted-networks) with the command in the note. To admit every address without this note, set `[0.0.0.0/0, ::/0]`.",
 	},
 	{
 		Name: "fence_slow", Severity: Note, Public: unchanged,

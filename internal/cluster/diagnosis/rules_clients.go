@@ -1,6 +1,12 @@
 package diagnosis
 
-import "strconv"
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
 
 // refusedClients notes the clients that a full primary or database has recently refused.
 func refusedClients(s *Snapshot) []Finding {
@@ -22,4 +28,28 @@ func unwatchedDatabases(s *Snapshot) (all []Finding) {
 		}
 	}
 	return all
+}
+
+// openAccess notes the keys with which an upgraded cluster still admits every address.
+func openAccess(s *Snapshot) []Finding {
+	var unrecorded []string
+	for _, r := range s.Reports {
+		unrecorded = append(unrecorded, r.OpenKeys...)
+	}
+	return OpenAccess(s.State.Shared, unrecorded)
+}
+
+// OpenAccess returns the note for the keys that are open in the shared configuration, or else for those that the members
+// hold open until they can be shared. It returns nil if there are none.
+func OpenAccess(shared *cluster.Shared, unrecorded []string) []Finding {
+	const rest = "with the networks of your clients and your monitoring, other than those of the members"
+	var detail string
+	if keys := shared.OpenKeys(); len(keys) > 0 {
+		detail = "to narrow that, run pgproxy config set '" + strings.Join(keys, "=[NETWORK, ...]' '") + "=[NETWORK, ...]' " + rest
+	} else if keys := slices.Compact(slices.Sorted(slices.Values(unrecorded))); len(keys) > 0 {
+		detail = "once all members are upgraded, pgproxy config set narrows that; until then, set " + strings.Join(keys, " and ") + " in the files of the upgraded ones"
+	} else {
+		return nil
+	}
+	return []Finding{found(Finding{Kind: "open_access"}, detail)}
 }

@@ -126,7 +126,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventRebuildCanceled:  {nil, Text},
 	cluster.EventHostPublished:    {reason: Text},
 	cluster.EventHostRemoved:      {reason: Text},
-	cluster.EventTokenUsed:        {},
+	cluster.EventTokenUsed:        {detail: always("a host")},
 	cluster.EventTakeover:         {listOf(pattern("NAME")), Text},
 	cluster.EventStandbyNames:     {detail: oneOf("the standbys change to unique ones", "only the unique ones confirm commits")},
 	cluster.EventDiskCurrent:      {reason: Text},
@@ -172,6 +172,16 @@ var names = oneOf("NAMES")
 func RefusedMembers(detail string) string {
 	if members, _, found := strings.Cut(detail, ": "); found && names(members) != Hidden {
 		return members + " " + Hidden
+	}
+	return Hidden
+}
+
+var abilities = matching(`(?:restart|become the primary|follow another server|, | or )+`)
+
+// Abilities reduces the detail of ProblemNotReady to the abilities that precede the defect.
+func Abilities(detail string) string {
+	if list, _, found := strings.Cut(detail, ": "); found && abilities(list) != Hidden {
+		return list + " " + Hidden
 	}
 	return Hidden
 }

@@ -276,19 +276,27 @@ var nextPhrase = sync.OnceValue(func() *regexp.Regexp {
 	return re
 })
 
-// Text returns the longest prefix of text that consists of allowed phrases. If an opening parenthesis follows
-// a phrase, the rest is an error message and is dropped. Any other remainder is replaced with Hidden.
+// anOperator replaces the name of the person who ran a command.
+const anOperator = "an operator"
+
+// Text returns the longest prefix of text that consists of allowed phrases, without the names of operators. If an opening
+// parenthesis follows a phrase, the rest is an error message and is dropped. Any other remainder is replaced with Hidden.
 func Text(text string) string {
-	end := 0 // end of the last matched phrase
-	for at := 0; at < len(text); {
-		m := nextPhrase().FindStringSubmatch(text[at:])
+	const ordered = "ordered by "
+	var shown, separator string
+	for text != "" {
+		m := nextPhrase().FindStringSubmatch(text)
 		if m == nil {
-			return strings.TrimSpace(text[:end] + " " + Hidden)
+			return strings.TrimSpace(shown + " " + Hidden)
 		}
-		end, at = at+len(m[1]), at+len(m[0])
-		if m[2] == " (" {
+		phrase := m[1]
+		if strings.HasPrefix(phrase, ordered) {
+			phrase = ordered + anOperator
+		}
+		shown, separator, text = shown+separator+phrase, m[2], text[len(m[0]):]
+		if separator == " (" {
 			break
 		}
 	}
-	return text[:end]
+	return shown
 }

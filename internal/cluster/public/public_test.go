@@ -20,15 +20,16 @@ func TestEveryKindHasARule(t *testing.T) {
 
 func TestText(t *testing.T) {
 	for text, want := range map[string]string{
-		"":                            "",
-		`role "alice" does not exist`: Hidden,
-		"alice":                       Hidden,
-		"it answers to alice":         Hidden,
-		"alice said: h1 is lost":      Hidden,
-		"h1 is lost\nalice":           Hidden,
-		"not seen by h1, h2: alice":   "not seen by h1, h2 " + Hidden,
-		"hung: alice; h1 is lost":     "hung " + Hidden,
-		"ordered by anna as postgres": "ordered by anna as postgres",
+		"":                                 "",
+		`role "alice" does not exist`:      Hidden,
+		"alice":                            Hidden,
+		"it answers to alice":              Hidden,
+		"alice said: h1 is lost":           Hidden,
+		"h1 is lost\nalice":                Hidden,
+		"not seen by h1, h2: alice":        "not seen by h1, h2 " + Hidden,
+		"hung: alice; h1 is lost":          "hung " + Hidden,
+		"ordered by anna as postgres":      "ordered by an operator",
+		"failover; ordered by anna: alice": "failover; ordered by an operator " + Hidden,
 		"refused: nobody listens there for h2, h3 (user=alice; h1 is lost)": "refused: nobody listens there for h2, h3",
 	} {
 		if got := Text(text); got != want {
@@ -62,6 +63,8 @@ func TestCause(t *testing.T) {
 	for want, c := range map[string]*cause.Cause{
 		"refused: it refuses connections from h2, h3":                                       refused,
 		"not seen by h2, h3 " + Hidden:                                                      {Code: cause.NotSeen, Members: members, Error: "alice is lost"},
+		"its promotion was given up: ordered by an operator":                                {Code: cause.PromotionGivenUp, Inner: &cause.Cause{Code: cause.Ordered, Operator: "alice"}},
+		"h1 is back " + Hidden:                                                              {Code: cause.PrimaryIsBack, Primary: "h1", Inner: cause.Quote("alice")},
 		"cannot write " + Hidden:                                                            {Code: cause.CannotWrite, Inner: cause.Quote("alice")},
 		"cause unknown, last SQLSTATE " + Hidden:                                            {Code: cause.LastSQLState, SQLState: "alice"},
 		"h2 cannot vote; refused: it refuses connections from h2, h3":                       {Code: cause.Both, Inner: &cause.Cause{Code: cause.PartnerCannotVote, Member: "h2"}, Next: refused},

@@ -48,7 +48,7 @@ func Cause(c *cause.Cause) *cause.Cause {
 	}
 	return &cause.Cause{
 		Code: c.Code, Backend: c.Backend, Primary: c.Primary, Standby: c.Standby, Member: c.Member, Members: c.Members, Address: c.Address,
-		Operation: c.Operation, Operator: c.Operator, Duration: c.Duration, Timeline: c.Timeline, SQLState: sqlState.apply(c.SQLState),
+		Operation: c.Operation, Operator: always(anOperator).apply(c.Operator), Duration: c.Duration, Timeline: c.Timeline, SQLState: sqlState.apply(c.SQLState),
 		Error: rule(nil).apply(c.Error), Quote: Text(c.Quote), Inner: Cause(c.Inner), Next: Cause(c.Next),
 	}
 }

@@ -73,6 +73,9 @@ type Options struct {
 	// If it is set, a failover section in Sections must have YAML's flow style.
 	Tolerance string
 
+	// Before160 is true if Binary is a release that lacks the key auth.networks, and admits every address.
+	Before160 bool
+
 	// Watched installs the event trigger in the application database.
 	Watched bool
 

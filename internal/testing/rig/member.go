@@ -40,6 +40,8 @@ log: {level: %s}
 	}
 	if c.o.InitRules {
 		fmt.Fprintf(&b, "auth: {hba_file: %s}\n", c.clientRulesFile())
+	} else if len(c.Sites) > 0 && !c.o.Before160 { // the client host is in no member's network
+		fmt.Fprintf(&b, "auth: {networks: [%s.0/24]}\n", c.o.Subnet)
 	}
 	listed, watchdog := c.Hosts, c.o.Watchdog
 	if c.o.OwnHostOnly {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -55,6 +56,7 @@ type Deps struct {
 	RequestProbe        func(backend string)
 	LoggedIn            func(address string, pid uint32)
 	OtherMembers        func() []string
+	Nearby              func(netip.Addr) bool
 	AskForRoom          func(ctx context.Context, member string, request []byte) error
 	WatchSetting        func(name string)
 	StillRunning        func(ctx context.Context, backend string, began uint64) bool
@@ -209,7 +211,7 @@ func (c *Cluster) UseVerifiers(store *auth.Store) (err error) {
 		HBA: s.HBA, IdentMap: s.IdentMap, Store: store, Users: c.Connector.Users, MockSecret: auth.MockSecret(c.Secret),
 		Directory: auth.Directory{
 			Groups: c.Connector.Groups, Refusal: c.Connector.MonitorRefusal, Unverified: c.Connector.Unverified, Certificates: &c.LDAPCertificates,
-			Restoring: func() bool { return c.State().Restore != nil },
+			Restoring: func() bool { return c.State().Restore != nil }, Nearby: c.Nearby,
 		},
 	})
 	return err

@@ -121,6 +121,7 @@ func checkBackend(ctx context.Context, cfg *configs.Config, servers *backend.Con
 		warnings = append(warnings, fmt.Sprintf("%s: cannot check the monitor role: %s", b.Name, reasonOf(err)))
 	}
 	warnings = append(warnings, policyWarnings(b.Name, conn.ParameterStatus("server_version"))...)
+	warnings = append(warnings, serverRuleWarnings(ctx, cfg, b.Name, conn)...)
 	unusable := probeWarnings(ctx, cfg, b.Name, probeConfig)
 	if warnings = append(warnings, unusable...); len(unusable) == 0 {
 		warnings = append(warnings, feedbackWarnings(ctx, cfg, b, conn)...)

@@ -139,7 +139,6 @@ func checkFiles(f *configs.File) {
 	checkKeyPair(f, "backend_tls", c.BackendTLS.CertFile, c.BackendTLS.KeyFile)
 	checkAuthorities(f, "backend_tls.ca_file", c.BackendTLS.CAFile)
 
-	builtIn := c.Auth.HBAFile == "" && c.Auth.SharedRules == ""
 	var hba *auth.HBA
 	if c.Auth.SharedRules != "" {
 		hba, _ = auth.ParseSharedHBA(c.Auth.SharedRules, cluster.ClientRules) // configs.ParseShared has reported any error
@@ -157,7 +156,7 @@ func checkFiles(f *configs.File) {
 	for _, warning := range users.Warnings() {
 		f.AddWarning("auth.user_file", "%v", warning)
 	}
-	if line := users.FirstMD5Line(); line != 0 && builtIn {
+	if line := users.FirstMD5Line(); line != 0 && c.Auth.BuiltIn() {
 		f.AddWarning("auth.user_file", "%s:%d: users with an md5 hash cannot log in, because the built-in rules require SCRAM; "+
 			"use the method md5 in auth.hba_file, or list plaintext passwords", c.Auth.UserFile, line)
 	}
@@ -174,6 +173,7 @@ func checkFiles(f *configs.File) {
 	if hba == nil {
 		return
 	}
+	checkListed(f, hba)
 	checkOtherHosts(f, hba)
 	backends := make([]string, len(c.Backends))
 	for i, b := range c.Backends {

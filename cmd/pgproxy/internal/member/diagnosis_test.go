@@ -137,8 +137,11 @@ var provoke = map[string]func(*situation){
 	"no_free_ports":        blockLink(cluster.LocalPorts),
 	"members_not_admitted": func(s *situation) { s.h2.HBAFault = mark },
 	"earlier_init":         func(s *situation) { s.h2.EarlierSetUp = mark },
-	"wrong_boot":           func(s *situation) { s.h2.BootFault = mark },
-	"hook_failing":         func(s *situation) { s.h2.FailingHooks = mark },
+	"open_access": func(s *situation) {
+		s.state.Shared = &cluster.Shared{Revision: 1, Values: map[string]string{cluster.StatusNetworks: cluster.Everywhere}}
+	},
+	"wrong_boot":   func(s *situation) { s.h2.BootFault = mark },
+	"hook_failing": func(s *situation) { s.h2.FailingHooks = mark },
 	"certificate_rejected": func(s *situation) {
 		s.h2.Certificates = []cluster.CertificateFault{{Backend: "h1", Rejected: true, Text: mark}}
 	},

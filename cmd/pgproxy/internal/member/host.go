@@ -28,7 +28,7 @@ func (m *member) completeReport(r *cluster.Report) {
 	m.reach.Report(r)
 	_, r.ClientPort, _ = net.SplitHostPort(m.cfg.Listen.Address) // The configuration has been validated.
 	r.Interfaces, r.Compared = m.interfaces.current(), m.comparedKeys()
-	r.Site = m.running().Site
+	r.Site, r.OpenKeys = m.running().Site, m.openKeys()
 	r.BootFault = *cmp.Or(m.bootFault.Load(), new(""))
 	m.reportShared(r)
 	if m.cut != nil {

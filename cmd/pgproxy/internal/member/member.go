@@ -100,6 +100,8 @@ type member struct {
 	missing                missingAddresses
 	offline                offlineLinks
 	interfaces             interfaceWatch
+	networks               hostNetworks
+	earlierAccess          atomic.Bool           // true during step 1 of earlier_access.go
 	obstacles              lasting[vip.Obstacle] // written by watchObstacles
 	notifyFailures         logthrottle.Throttle
 	changes                notify.Notifier      // notified when the cluster state or the lease changes
@@ -122,7 +124,11 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, link
 	if err := writeReleaseFile(cfg.DataDir, m.version); err != nil {
 		return nil, err
 	}
-	var err error
+	earlier, err := hasEarlierAccess(cfg.DataDir)
+	if err != nil {
+		return nil, err
+	}
+	m.earlierAccess.Store(earlier)
 	if m.secrets, err = readSecrets(cfg); err != nil {
 		return nil, err
 	}
@@ -135,6 +141,7 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, link
 	if err := m.newMain(); err != nil {
 		return nil, err
 	}
+	m.readNetworks()
 	if err := m.newAgent(m.main.registry); err != nil {
 		return nil, err
 	}
@@ -152,7 +159,7 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, link
 	}
 	if m.main.page != nil {
 		m.status = newStatusServer(cfg.Metrics.Listen, m, m.readiness, m.main.page.Handle, m.pageCertificate())
-		m.status.isBalancer = m.isBalancer
+		m.status.isBalancer, m.status.gate = m.isBalancer, m.newStatusGate()
 	}
 	first, err := m.clusters.prepare(cfg)
 	if err != nil {
@@ -242,6 +249,8 @@ func (m *member) run(ctx context.Context) error {
 	start("systemd", m.updateSystemdStatus)
 	start("reach", m.reach.Run)
 	start("certificate", m.renewCertificate)
+	start("networks", m.watchNetworks)
+	start("access", m.publishNetworks)
 	if m.cut != nil {
 		start("cut", m.cut.Run)
 	}

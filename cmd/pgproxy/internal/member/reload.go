@@ -425,6 +425,9 @@ func (m *member) runningConfig() pcp.Running {
 		r.File = m.reloader.path
 	}
 	r.Notices, r.Notes = append(m.main.notices(), m.main.watchdog.SlowDevices()...), m.main.lossNotes()
+	for _, f := range diagnosis.OpenAccess(m.sharedDocument(), m.openKeys()) {
+		r.Notes = append(r.Notes, f.Text)
+	}
 	if m.agent != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout/2)
 		defer cancel()

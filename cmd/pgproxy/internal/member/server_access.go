@@ -80,7 +80,7 @@ func EarlierSetUp(c *configs.Config, path string) string {
 	if len(earlier.Networks) > 0 {
 		open = append(open, "the server admits every role from "+strings.Join(earlier.Networks, ", "))
 	}
-	if earlier.Found() && c.Auth.HBAFile == "" && c.Auth.SharedRules == "" {
+	if earlier.Found() && c.Auth.BuiltIn() {
 		open = append(open, "pgproxy applies none of the server's rules to its clients")
 	}
 	config, _ := readConfigText(path) // The reload reports a file that cannot be read.

@@ -266,6 +266,9 @@ func (m *member) checkShared(ctx context.Context, doc *cluster.Shared) (warnings
 	if o.file == nil {
 		return nil, errors.New("this member has no configuration file")
 	}
+	if err := m.checkAccessKeys(doc); err != nil {
+		return nil, err
+	}
 	// Parse the file even without shared values, because the files that it names may have changed.
 	_, values := doc.Current()
 	if m.cfg.Witness() {

@@ -238,6 +238,7 @@ func (s *stack) newUpstream(deps stackDeps) (*proxy.Upstream, error) {
 		CancelElsewhere:     s.watchdog.CancelElsewhere,
 		OtherMembers:        s.watchdog.Others,
 		AskForRoom:          s.askForRoom,
+		Nearby:              s.isNearby,
 		LoggedIn:            s.addClaims(),
 		ClusterSecret:       deps.secret,
 		Observations:        s.monitor.Observations,

@@ -19,7 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 )
 
-// maxStatusConnections limits the connections to the status port, which needs no authentication. Beyond the
+// maxStatusConnections limits the connections to the status port, which anyone can open. Beyond the
 // limit, the client address with the most connections loses its oldest one.
 const maxStatusConnections = 256
 
@@ -40,6 +40,7 @@ type statusServer struct {
 	http    http.Server
 	// isBalancer reports whether an address may send a PROXY header. If it is nil, no address may.
 	isBalancer func(netip.Addr) bool
+	gate       *statusGate
 }
 
 func newStatusServer(address string, metrics prometheus.Gatherer, readiness func(cluster string) (problems []string, err error), page func(*http.ServeMux), certificate func() (*tls.Certificate, error)) *statusServer {
@@ -64,14 +65,15 @@ func newStatusServer(address string, metrics prometheus.Gatherer, readiness func
 	}
 	mux.HandleFunc("GET /readyz", ready)
 	mux.HandleFunc("GET /readyz/{cluster}", ready)
-	return &statusServer{address: address, tls: pageTLS(certificate), http: http.Server{
-		Handler:        withTLS(mux),
+	s := &statusServer{address: address, tls: pageTLS(certificate), http: http.Server{
 		ConnContext:    withConn,
 		ReadTimeout:    statusReadTimeout,
 		WriteTimeout:   30 * time.Second,
 		IdleTimeout:    time.Minute,
 		MaxHeaderBytes: 16 << 10,
 	}}
+	s.http.Handler = withTLS(s.guard(mux))
+	return s
 }
 
 // inSlot calls compute while it holds one of the slots.

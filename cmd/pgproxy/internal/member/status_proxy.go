@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"github.com/pires/go-proxyproto"
+
+	"github.com/pgproxy/pgproxy/internal/network/halfopen"
 )
 
 // isBalancer reports whether an address is in listen.proxy_protocol.
@@ -16,16 +18,20 @@ func (m *member) isBalancer(from netip.Addr) bool {
 	return slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Contains(from.Unmap().WithZone("")) })
 }
 
-// skipProxyHeader consumes a PROXY header if conn begins with one, and returns the rest of the stream. It closes
+// readProxyHeader consumes a PROXY header if conn begins with one, and returns the rest of the stream. It closes
 // conn if the header is invalid. Some load balancers send the header in health checks, and others do not.
 //
-// The address in the header is ignored, because the client of a balancer that sends no header could forge one.
-func skipProxyHeader(conn net.Conn) net.Conn {
+// client is the address in the header, if any. The client of a balancer that sends no header could forge one.
+func readProxyHeader(conn net.Conn) (_ net.Conn, client netip.Addr) {
 	r := bufio.NewReader(conn)
-	if _, err := proxyproto.Read(r); err != nil && !errors.Is(err, proxyproto.ErrNoProxyProtocol) {
+	header, err := proxyproto.Read(r)
+	if err != nil && !errors.Is(err, proxyproto.ErrNoProxyProtocol) {
 		_ = conn.Close()
-		return conn
+		return conn, client
+	}
+	if err == nil && header.Command.IsProxy() && header.SourceAddr != nil {
+		client = halfopen.AddrOf(header.SourceAddr)
 	}
 	rest, _ := r.Peek(r.Buffered()) // cannot fail
-	return &prefixConn{conn, rest}
+	return &prefixConn{conn, rest}, client
 }

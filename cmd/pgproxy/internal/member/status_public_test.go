@@ -37,6 +37,7 @@ var markedTexts = []string{
 	"not seen by h1, h2: " + mark,
 	"/etc/pgproxy.yaml:3:8: auth.hba_file: /etc/hba:2: " + mark,
 	cluster.DiffersByFault + "/etc/pgproxy.yaml:3:8: " + mark + ": unknown key",
+	"ordered by " + mark,
 	"4711 " + mark + "@" + mark + " psql",
 }
 
@@ -104,6 +105,7 @@ func markedDeps(text string, problems []cluster.Problem, events []cluster.Event,
 		Code: cause.DownAndCannotWrite, Inner: &cause.Cause{Code: cause.Refused, Errors: []string{text}}, Quote: text,
 	}}
 	state.Changes = append(state.Changes, cluster.Change{From: "h2", To: "h1", Kind: cluster.Failover, Cause: coded, UnknownCause: coded})
+	state.Changes = append(state.Changes, cluster.Change{From: "h2", To: "h1", Kind: cluster.Switchover, Cause: &cause.Cause{Code: cause.Ordered, Operator: mark}})
 	state.Problems = append(state.Problems, cluster.Problem{Kind: cluster.ProblemSlow, Backend: "h3", Cause: coded})
 	report.Local.Task = "" // status hides Trouble while the agent has a task
 	deps := pcp.Deps{

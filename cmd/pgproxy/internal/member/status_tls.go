@@ -42,7 +42,8 @@ type dualConn struct {
 	net.Conn
 	tls          *tls.Config
 	handshakes   *cpulimit.Limiter
-	fromBalancer bool // true if the connection may begin with a PROXY header
+	fromBalancer bool       // true if the connection may begin with a PROXY header
+	client       netip.Addr // client address in that header, if any; set by detectTLS
 	detectOnce   sync.Once
 	stream       net.Conn // plain or TLS connection that carries the data; set by detectTLS
 }
@@ -50,7 +51,7 @@ type dualConn struct {
 func (c *dualConn) detectTLS() {
 	conn := c.Conn
 	if c.fromBalancer {
-		conn = skipProxyHeader(conn)
+		conn, c.client = readProxyHeader(conn)
 	}
 	first := make([]byte, 1)
 	n, _ := conn.Read(first) // a read error recurs on the next Read

@@ -32,6 +32,11 @@ type access struct {
 	earlier hbablock.Earlier
 
 	newAuthority bool // set by planAuthority
+
+	// listsNetworks is true if derived rules get a line for auth.networks. An existing cluster gets none, because an
+	// upgrade may have set that key to all.
+	listsNetworks bool
+	pooler        bool // the rules are derived even from the package's default, and there is no other host
 }
 
 // inspectAccess reads the server's rules as they were before any run of pgproxy init.
@@ -72,11 +77,19 @@ func (a *access) read() error {
 }
 
 // derivesRules reports whether pgproxy's client rules come from the server's.
-func (a *access) derivesRules() bool { return a.cfg.Auth.HBAFile == "" && !isPackageDefault(a.rules) }
+func (a *access) derivesRules() bool {
+	return a.cfg.Auth.HBAFile == "" && (a.pooler || !isPackageDefault(a.rules))
+}
 
 // derive returns pgproxy's client rules, and the result for each rule of the server.
 func (a *access) derive() (string, []carriedRule) {
-	d := derivation{monitor: a.cfg.Monitor.User, replication: a.cfg.Agent.Replication.User, version: a.server.Version}
+	d := derivation{monitor: a.cfg.Monitor.User, version: a.server.Version}
+	if a.cfg.Agent != nil {
+		d.replication = a.cfg.Agent.Replication.User
+	}
+	if all := []string{"all"}; a.listsNetworks {
+		d.listed = auth.Line{Type: a.connectionType(), Databases: all, Users: all, Address: auth.ListedNetworks, Method: a.passwordMethod()}
+	}
 	d.verifiesCertificates = a.tlsFile("ssl_ca_file") != "" && a.found.Settings["ssl_crl_file"]+a.found.Settings["ssl_crl_dir"] == ""
 	return d.derive(a.rules)
 }
@@ -109,16 +122,16 @@ func (a *access) clientStep() (dialog.Step, error) {
 			"the rules in " + a.file + " do not apply to these clients",
 		}, a.tlsNotes()...)}, nil
 	case !a.derivesRules():
-		return dialog.Step{Title: "Admit clients " + port + " by the built-in rules", Do: nothing, Details: slices.Concat([]string{
-			a.file + " is the package's default, which admits no other host",
-			"every role with a password will be able to log in to every database from ANY ADDRESS that reaches pgproxy",
-			"superusers and roles with REPLICATION are admitted only from 127.0.0.0/8; to restrict the others, set auth.hba_file",
-		}, md5Note(a.found.MD5Roles), a.tlsNotes())}, nil
+		networks, err := localNetworks()
+		return dialog.Step{Title: "Admit clients " + port + " by the built-in rules", Do: nothing, Details: slices.Concat(
+			[]string{a.file + " is the package's default, which admits no other host"},
+			builtInNotes(networks, a.cfg), md5Note(a.found.MD5Roles), a.tlsNotes(),
+		)}, err
 	case hostfs.Exists(host.ClientRulesFile) && !strings.HasPrefix(hostfs.ReadText(host.ClientRulesFile), clientRulesHeader):
 		return dialog.Step{}, fmt.Errorf("%s exists, and pgproxy init did not write it; move it away, or name it as auth.hba_file", host.ClientRulesFile)
 	}
 	text, carried := a.derive()
-	details := []string{"first reject pgproxy's two roles and physical replication, then apply the rules of " + a.file + ":"}
+	details := []string{"first reject pgproxy's own roles and physical replication, then apply the rules of " + a.file + ":"}
 	for _, r := range carried {
 		switch {
 		case r.from.Type == "local" && a.cfg.Listen.UnixSocketDir == "":
@@ -128,11 +141,21 @@ func (a *access) clientStep() (dialog.Step, error) {
 			details = append(details, "  "+r.to.String(), fmt.Sprintf("    NOT CARRIED OVER: %q, because %s", member.PublicRule(r.from), r.why))
 		}
 	}
-	if !slices.ContainsFunc(carried, func(r carriedRule) bool { return admitsOtherHosts(r.to) }) {
-		details = append(details, "WARNING: these rules admit no client on another host")
+	listed := a.listsNetworks && a.cfg.Auth.Networks != ""
+	if listed {
+		details = append(details, auth.ListedNetworks+" stands for "+describeNetworks(string(a.cfg.Auth.Networks))+", except for superusers and roles with REPLICATION")
+	} else if a.listsNetworks {
+		details = append(details, auth.ListedNetworks+" stands for the networks in --clients, of which there are none")
 	}
-	details = append(details, "from now on, edit the rules for pgproxy's clients in "+host.ClientRulesFile+" on every host; pg_hba.conf applies only to direct connections",
-		"rules from pgproxy config set client_rules=@FILE apply on all hosts, and override that file")
+	if !listed && !slices.ContainsFunc(carried, func(r carriedRule) bool { return admitsOtherHosts(r.to) && r.to.Address != auth.ListedNetworks }) {
+		details = append(details, noOtherHost)
+	}
+	if edit := "from now on, edit the rules for pgproxy's clients in " + host.ClientRulesFile; a.pooler {
+		details = append(details, edit+"; pg_hba.conf applies to direct connections, and to pgproxy's own address")
+	} else {
+		details = append(details, edit+" on every host; pg_hba.conf applies only to direct connections",
+			"rules from pgproxy config set client_rules=@FILE apply on all hosts, and override that file")
+	}
 	return dialog.Step{
 		Title: "Admit clients " + port + " by the server's rules, written to " + host.ClientRulesFile, Details: append(details, a.tlsNotes()...),
 		Do: func(context.Context) error {
@@ -160,14 +183,17 @@ func (a *access) checkUnchanged() error {
 	return nil
 }
 
-// memberTemplate returns the rule with which a member logs in for its clients. The method md5 uses SCRAM for a role
-// that has a SCRAM verifier.
+// memberTemplate returns the rule with which a member logs in for its clients.
 func (a *access) memberTemplate() string {
-	method := "scram-sha-256"
+	return a.connectionType() + " all all " + hbablock.Address + " " + a.passwordMethod()
+}
+
+// passwordMethod returns the method for a new rule. The method md5 uses SCRAM for a role that has a SCRAM verifier.
+func (a *access) passwordMethod() string {
 	if !isPackageDefault(a.rules) && slices.ContainsFunc(a.rules, func(l auth.Line) bool { return l.Method == "md5" || l.Method == "password" }) {
-		method = "md5"
+		return "md5"
 	}
-	return a.connectionType() + " all all " + hbablock.Address + " " + method
+	return "scram-sha-256"
 }
 
 func (a *access) connectionType() string {

@@ -18,9 +18,11 @@ const clientRulesHeader = "# pgproxy's rules for clients, derived from pg_hba.co
 
 // A derivation holds the facts that determine whether a rule means the same to pgproxy as to the server.
 type derivation struct {
-	monitor, replication string // role names
+	monitor, replication string // role names; replication may be empty
 	version              int    // major version of the server
 	verifiesCertificates bool   // pgproxy can verify client certificates as the server does
+	// listed is the rule for auth.networks. Its Type is empty if there is none.
+	listed auth.Line
 }
 
 // A carriedRule is the result for one rule of the server.
@@ -31,9 +33,17 @@ type carriedRule struct {
 
 // derive returns the text of pgproxy's HBA file, and the result for each rule that can match a client.
 func (d derivation) derive(lines []auth.Line) (text string, all []carriedRule) {
-	own := d.monitor + "," + d.replication
+	own := strings.TrimSuffix(d.monitor+","+d.replication, ",")
 	text = clientRulesHeader + "\n# pgproxy's own roles and physical replication connect only to the servers.\n" +
 		"local all " + own + " reject\nhost all " + own + " all reject\nlocal replication all reject\nhost replication all all reject\n\n"
+	// A final rule that rejects everyone only spells out the default, so the rule for auth.networks precedes it.
+	end := len(lines)
+	for end > 0 && rejectsEveryone(lines[end-1]) {
+		end--
+	}
+	if d.listed.Type != "" {
+		lines = slices.Insert(slices.Clone(lines), end, d.listed)
+	}
 	for _, l := range lines {
 		if len(l.Databases) == 0 || len(l.Users) == 0 || slices.Equal(l.Databases, []string{"replication"}) {
 			continue
@@ -45,6 +55,11 @@ func (d derivation) derive(lines []auth.Line) (text string, all []carriedRule) {
 		text += "\n"
 	}
 	return text, all
+}
+
+func rejectsEveryone(l auth.Line) bool {
+	return l.Method == "reject" && slices.Contains([]string{"", "all", "0.0.0.0/0", "::/0", "::0/0"}, l.Address) && l.Type != "hostnossl" &&
+		slices.Equal(l.Users, []string{"all"}) && (slices.Contains(l.Databases, "all") || slices.Equal(l.Databases, []string{"replication"}))
 }
 
 // otherSyntax matches the parts of a regular expression that may mean something else to RE2 than to PostgreSQL.

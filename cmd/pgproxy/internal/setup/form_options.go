@@ -76,7 +76,7 @@ func (c *Form) terms(keys mapping) string {
 	for _, option := range []struct {
 		flag   string
 		values []string
-	}{{"--witness", c.Witnesses}, {"--vip", c.VIPs}, {"--allow", c.Allow}} {
+	}{{"--witness", c.Witnesses}, {"--vip", c.VIPs}, {"--allow", c.Allow}, {"--clients", c.Clients}} {
 		for _, value := range option.values {
 			text += " " + option.flag + " " + value
 		}

@@ -38,11 +38,12 @@ type Init struct {
 	Address         string   // this host's address; empty to derive it
 	Interface       string   // interface of VIPs; empty to derive it
 	Allow           []string // further networks of later hosts
+	Clients         []string // further networks of clients
 	Synchronous     bool
 	MonitorUser     string
-	ReplicationUser string
+	ReplicationUser string // empty for a Pooler
 
-	RolesSQL   string // sets up both roles, as pgproxy setup-sql --replication does
+	RolesSQL   string // sets up the roles, as pgproxy setup-sql does
 	TriggerSQL string // sets up one database, as pgproxy setup-sql --trigger-only does
 	Secret     string // new secret for the members
 }
@@ -64,6 +65,9 @@ func (c *Init) Run(ctx context.Context) error {
 // run is like Run, for a caller that has the lock.
 func (c *Init) run(ctx context.Context) error {
 	written := hostfs.ReadText(host.ConfigFile)
+	if strings.HasPrefix(written, poolerHeader) {
+		return errors.New("this host has only the pooler; to make it part of a cluster, first run pgproxy init --pooler --undo")
+	}
 	if hostfs.Exists(host.ConfigFile) && !strings.HasPrefix(written, initHeader) {
 		return fmt.Errorf("this host is already set up: %s exists, and pgproxy init did not write it; to add a host to its cluster, run pgproxy token", host.ConfigFile)
 	}
@@ -152,9 +156,10 @@ func (c *Init) plan(ctx context.Context, first firstHost, server *host.Server, d
 		return dialog.Plan{}, err
 	}
 	authority := a.planAuthority()
+	a.listsNetworks = true
 	config := render(initHeader, a.addKeys(d.file))
 	warnings, filesErr := checkFiles(server.Owner, config, d.given)
-	roles, rolesErr := c.roleStep(server, found)
+	roles, rolesErr := c.roleStep(server, found, roleComment)
 	clients, clientsErr := a.clientStep()
 	block, blockErr := a.blockStep(ctx, a.firstBlock(first.allowed))
 	settings, settingsErr := settingSteps(ctx, server, found)
@@ -172,7 +177,7 @@ func (c *Init) plan(ctx context.Context, first firstHost, server *host.Server, d
 	}
 	plan.Add(slices.Concat(a.serverTLSSteps(ctx, host.OwnBackend(d.cfg).Address), authority)...)
 	write := c.configStep(server.Owner, config, d.given.mode)
-	write.Details = slices.Concat(write.Details, warnings, addressNotes)
+	write.Details = slices.Concat(write.Details, warnings, addressNotes, statusNotes(d.cfg))
 	if d.cfg.Failover.Synchronous == "strict" {
 		write.Details = append(write.Details, "WARNING: with failover.synchronous: strict, all commits wait until a standby has joined")
 	}

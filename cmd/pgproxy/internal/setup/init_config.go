@@ -18,6 +18,8 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
+	"github.com/pgproxy/pgproxy/proxy/admission"
+	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
@@ -100,7 +102,23 @@ func (c *Init) readKeys() (g givenKeys, err error) {
 	refuse(c.Site != "" && g.keys.get("site") != nil, "site", "cannot be combined with --site")
 	refuse(c.Address != "" && g.keys.first("backends").get("address") != nil, "backends[0].address", "cannot be combined with --address")
 	refuse(c.Synchronous && g.keys.get("failover.synchronous") != nil, "failover.synchronous", "cannot be combined with --synchronous")
+	refuse(len(c.Clients) > 0 && g.keys.get(auth.ListedNetworks) != nil, auth.ListedNetworks, "cannot be combined with --clients")
 	return g, errors.Join(faults...)
+}
+
+// withClients adds the networks of the option --clients to a configuration.
+func (c *Init) withClients(file mapping) (mapping, error) {
+	var list []any
+	for _, text := range c.Clients {
+		if networks, err := admission.Networks(text).ParseOrAll(); err != nil || len(networks) == 0 {
+			return nil, fmt.Errorf("--clients %q: want a network such as 10.2.0.0/16, an IP address, or all", text)
+		}
+		list = append(list, text)
+	}
+	if list == nil {
+		return file, nil
+	}
+	return file.with(auth.ListedNetworks, list), nil
 }
 
 // memberPort returns the port on which the members listen.
@@ -159,6 +177,10 @@ func (c *Init) configuration(h firstHost, s *host.Server, given givenKeys) (mapp
 	}
 	file = file.with("listen.address", "*:9999").with("backends", nil).
 		with("monitor.user", c.MonitorUser).with("monitor.password_file", host.MonitorPasswordFile)
+	file, err := c.withClients(file)
+	if err != nil {
+		return nil, nil, err
+	}
 	if c.Synchronous {
 		file = file.with("failover.synchronous", "on")
 	}
@@ -194,7 +216,7 @@ func checkFiles(owner hostfs.Owner, config string, given givenKeys) (warnings []
 	planned := func(fault configs.Fault) bool {
 		return slices.Contains([]string{"monitor.password_file", "agent.replication.password_file", "watchdog.secret_file"}, fault.Path) ||
 			fault.Path == "listen.tls.ca_secret_file" && given.keys.get(fault.Path) == nil && !hostfs.Exists(host.CASecretFile) ||
-			fault.Path == "auth.hba_file" && given.keys.get(fault.Path) == nil
+			slices.Contains([]string{"auth.hba_file", auth.ListedNetworks}, fault.Path) && given.keys.get("auth.hba_file") == nil
 	}
 	for _, w := range slices.DeleteFunc(f.Warnings, planned) {
 		warnings = append(warnings, "WARNING: "+given.describe(w))

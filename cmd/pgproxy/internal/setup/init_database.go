@@ -71,20 +71,25 @@ func inspectServer(ctx context.Context, s *host.Server) (found serverState, err 
 }
 
 // roleStep returns the step that creates pgproxy's roles. A repeated step chooses new passwords, which is safe
-// because no configuration refers to them yet.
-func (c *Init) roleStep(s *host.Server, found serverState) (dialog.Step, error) {
+// because no configuration refers to them yet. mark is the comment that the roles get.
+func (c *Init) roleStep(s *host.Server, found serverState, mark string) (dialog.Step, error) {
 	roles := []struct{ name, flag, options, file string }{
 		{c.MonitorUser, "--monitor-user", "LOGIN", host.MonitorPasswordFile},
 		{c.ReplicationUser, "--replication-user", "LOGIN REPLICATION", host.ReplicationPasswordFile},
 	}
 	step := dialog.Step{Title: fmt.Sprintf("Create the roles %s and %s with random passwords", c.MonitorUser, c.ReplicationUser)}
+	grant := "grant them the privileges that pgproxy setup-sql --replication prints"
+	if c.ReplicationUser == "" {
+		roles, step.Title = roles[:1], "Create the role "+c.MonitorUser+" with a random password"
+		grant = "grant it the privileges that pgproxy setup-sql prints"
+	}
 	for _, r := range roles {
-		if comment, ok := found.Roles[r.name]; ok && comment != roleComment {
+		if comment, ok := found.Roles[r.name]; ok && comment != mark {
 			return step, fmt.Errorf("the role %s already exists, and pgproxy init does not change its password; choose a new role with %s", r.name, r.flag)
 		}
 		step.Details = append(step.Details, fmt.Sprintf("write the password of %s to %s", r.name, r.file))
 	}
-	step.Details = append(step.Details, "grant them the privileges that pgproxy setup-sql --replication prints")
+	step.Details = append(step.Details, grant)
 	step.Do = func(ctx context.Context) error {
 		if err := os.MkdirAll(host.ConfigDirectory, 0o755); err != nil {
 			return err
@@ -96,7 +101,7 @@ func (c *Init) roleStep(s *host.Server, found serverState) (dialog.Step, error) 
 				return err
 			}
 			if _, ok := found.Roles[r.name]; !ok {
-				script += fmt.Sprintf("CREATE ROLE %s; COMMENT ON ROLE %[1]s IS %s;\n", name, sqlquote.Literal(roleComment))
+				script += fmt.Sprintf("CREATE ROLE %s; COMMENT ON ROLE %[1]s IS %s;\n", name, sqlquote.Literal(mark))
 			}
 			script += fmt.Sprintf("ALTER ROLE %s %s PASSWORD %s;\n", name, r.options, sqlquote.Literal(auth.HashPassword(password)))
 		}

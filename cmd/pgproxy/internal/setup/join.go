@@ -329,7 +329,7 @@ func (j *joining) preparation(ctx context.Context) (dialog.Plan, error) {
 	if text := survival(p, j.host.name, j.host.witness); text != "" {
 		notes = append(notes, text)
 	}
-	plan := dialog.Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, j.host.siteNotes(p), notes, j.warnings), "\n")}
+	plan := dialog.Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, j.host.siteNotes(p), joinNotes(j.host.networks), notes, j.warnings), "\n")}
 	plan.Add(dialog.Step{Title: "Use the token to fetch the configuration and the secrets from " + p.Member, Do: j.claim})
 	if j.adopted != nil {
 		steps, err := j.adoptionSteps(ctx, p)

@@ -2,6 +2,7 @@ package host
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -15,8 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
-// ReadConfig parses a configuration file of this host.
-func ReadConfig(path string) (*configs.Config, error) {
+// ParseConfig parses a configuration file of this host, which may be that of a standalone pgproxy.
+func ParseConfig(path string) (*configs.Config, error) {
 	text, err := hostfs.CallAs(hostfs.Controller(path), os.ReadFile, path)
 	if err != nil {
 		return nil, err
@@ -25,11 +26,20 @@ func ReadConfig(path string) (*configs.Config, error) {
 	if len(f.Faults) > 0 {
 		return nil, f.Faults
 	}
-	if f.Config.Member() == nil {
+	return f.Config, nil
+}
+
+// ReadConfig parses a configuration file of this host's member.
+func ReadConfig(path string) (*configs.Config, error) {
+	cfg, err := ParseConfig(path)
+	if err != nil {
+		return nil, err
+	}
+	if cfg.Member() == nil {
 		return nil, fmt.Errorf("%s describes a standalone pgproxy, which belongs to no cluster", path)
 	}
-	planner := hostfs.Controller(filepath.Join(pgupgrade.Directory(f.Config.DataDir), "*"))
-	return f.Config, planner.As(func() error { member.UseUpgradedPaths(f.Config); return nil })
+	planner := hostfs.Controller(filepath.Join(pgupgrade.Directory(cfg.DataDir), "*"))
+	return cfg, planner.As(func() error { member.UseUpgradedPaths(cfg); return nil })
 }
 
 // OwnBackend returns the entry of this host's server in backends, or a zero value.
@@ -55,6 +65,22 @@ func FailoverInEffect(path string) (failover.Config, error) {
 		return failover.Config{}, f.Faults
 	}
 	return f.Config.Failover, nil
+}
+
+// ForgetState empties StateDirectory. It refuses if that holds a data directory.
+func ForgetState() (err error) {
+	if HoldsDataDirectory(StateDirectory) {
+		return fmt.Errorf("%s contains a data directory of PostgreSQL; move it away", StateDirectory)
+	}
+	for _, path := range hostfs.Glob(StateDirectory, "*") {
+		err = errors.Join(err, hostfs.Controller(StateDirectory).As(func() error { return os.RemoveAll(path) })) // It follows no link below the directory.
+	}
+	return err
+}
+
+// HoldsDataDirectory reports whether an entry of dir is a data directory, even one that only root can enter.
+func HoldsDataDirectory(dir string) bool {
+	return slices.ContainsFunc(hostfs.Glob(dir, "*"), func(entry string) bool { return hostfs.Exists(filepath.Join(entry, "PG_VERSION")) })
 }
 
 // ForgetShared removes the copy of the shared configuration that outlives data_dir. The member would otherwise bring

@@ -182,6 +182,22 @@ func (s *Server) HandOver(hbaFile string) dialog.Step {
 	return step
 }
 
+// AdaptService returns the step that adapts pgproxy.service to an own build, or nothing if there is no need. Unlike HandOver,
+// it leaves the server's units alone.
+func (s *Server) AdaptService() []dialog.Step {
+	d := s.layoutDropIn()
+	if d.purpose == "" {
+		return nil
+	}
+	return []dialog.Step{{Title: "Add a systemd drop-in", Details: []string{d.purpose + " (" + d.path + ")"}, Do: func(ctx context.Context) error {
+		if err := d.install(); err != nil {
+			return err
+		}
+		_, err := Systemctl(ctx, "daemon-reload")
+		return err
+	}}}
+}
+
 // RemoveDropIns removes the files that HandOver has written.
 func RemoveDropIns(ctx context.Context) error {
 	for _, path := range append(hostfs.Glob("/", member.NoRestartFile("*")), serviceDropIn, layoutDropInFile, member.VolumesFile, reloadDropIn) {

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/dialog"
@@ -160,10 +159,8 @@ func (l *leaving) forget(keys []string) error {
 	c := l.cfg
 	var err error
 	// A data_dir in another place may hold other files, and the package's may hold a data directory by mistake.
-	if c.DataDir == host.StateDirectory && !holdsDataDirectory(c.DataDir) && (c.Agent == nil || !hostfs.IsWithin(hostfs.Resolved(c.Agent.DataDirectory), hostfs.Resolved(c.DataDir))) {
-		for _, path := range hostfs.Glob(c.DataDir, "*") {
-			err = errors.Join(err, hostfs.Controller(c.DataDir).As(func() error { return os.RemoveAll(path) })) // It follows no link below DataDir.
-		}
+	if c.DataDir == host.StateDirectory && !host.HoldsDataDirectory(c.DataDir) && (c.Agent == nil || !hostfs.IsWithin(hostfs.Resolved(c.Agent.DataDirectory), hostfs.Resolved(c.DataDir))) {
+		err = host.ForgetState()
 	} else {
 		l.Printf("Delete the cluster state in %s yourself.\n", c.DataDir)
 	}
@@ -188,9 +185,4 @@ func (l *leaving) forget(keys []string) error {
 		return err
 	}
 	return errors.Join(os.Rename(host.LeavingFile, host.ConfigFile+afterLeave), atomicfile.SyncDir(host.ConfigDirectory))
-}
-
-// holdsDataDirectory reports whether an entry of dir is a data directory, even one that only root can enter.
-func holdsDataDirectory(dir string) bool {
-	return slices.ContainsFunc(hostfs.Glob(dir, "*"), func(entry string) bool { return hostfs.Exists(filepath.Join(entry, "PG_VERSION")) })
 }

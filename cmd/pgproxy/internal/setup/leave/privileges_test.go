@@ -17,7 +17,7 @@ func TestLeaveWithRedirectedPaths(t *testing.T) {
 func TestDataDirectoryOfRoot(t *testing.T) {
 	h := setuptest.NewHome(t)
 	setuptest.Must(t, setuptest.WriteTree(h.MemberDir, map[string]string{"saved/PG_VERSION": "15"}))
-	if !holdsDataDirectory(h.MemberDir) {
-		t.Error("holdsDataDirectory = false with a copy that only root can enter, want true")
+	if !host.HoldsDataDirectory(h.MemberDir) {
+		t.Error("HoldsDataDirectory = false with a copy that only root can enter, want true")
 	}
 }

@@ -29,5 +29,10 @@ pgproxy_version: ""
 # The whole shared configuration, as for pgproxy config apply. With null, the role leaves it alone.
 pgproxy_settings: null
 
+# The networks of the clients and of the monitoring, other than those of the hosts. They become the shared keys
+# auth.networks and metrics.networks. With null, the role sets none.
+pgproxy_client_networks: null
+pgproxy_metrics_networks: null
+
 # How long a host waits for the others, and for a complete cluster.
 pgproxy_wait: 10m

@@ -33,8 +33,21 @@
 - name: Apply the shared configuration
   ansible.builtin.command:
     cmd: pgproxy config apply - -o json {{ '--dry-run' if ansible_check_mode else '' }}
-    stdin: "{{ pgproxy_settings | default({}) | to_nice_yaml }}"
+    stdin: "{{ pgproxy_settings | default({}, true) | combine(pgproxy_clients, pgproxy_metrics, recursive=true) | to_nice_yaml }}"
+  vars:
+    pgproxy_clients: "{{ {} if pgproxy_client_networks is none else {'auth': {'networks': pgproxy_client_networks} } }}"
+    pgproxy_metrics: "{{ {} if pgproxy_metrics_networks is none else {'metrics': {'networks': pgproxy_metrics_networks} } }}"
   when: pgproxy_settings is not none and inventory_hostname == ansible_play_batch[0]
   check_mode: false
   register: pgproxy_apply
   changed_when: pgproxy_apply.stdout is search('"(changed|would_change)":true')
+
+- name: Admit the networks without replacing the shared configuration
+  ansible.builtin.command:
+    argv: >-
+      {{ ['pgproxy', 'config', 'set', '-o', 'json', item.key ~ '=' ~ (item.value | to_json)] + (['--dry-run'] if ansible_check_mode else []) }}
+  loop: "{{ {'auth.networks': pgproxy_client_networks, 'metrics.networks': pgproxy_metrics_networks} | dict2items }}"
+  when: item.value is not none and pgproxy_settings is none and inventory_hostname == ansible_play_batch[0]
+  check_mode: false
+  register: pgproxy_admit
+  changed_when: pgproxy_admit.stdout is search('"(changed|would_change)":true')
