@@ -112,6 +112,7 @@ With --exec, the exit status is that of the given command.`,
 	man := manpage.Command()
 	man.Hidden = true // only used to build the package's manual page
 	root.AddCommand(man)
+	manpage.PlainSwitches(root)
 	return root
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
+	"github.com/pgproxy/pgproxy/internal/text/manpage"
 	"github.com/pgproxy/pgproxy/pcp/cli"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
@@ -148,6 +149,7 @@ Exit status, unless the help of a command says otherwise:
 		root.AddCommand(cmd)
 	}
 	groupByTask(root)
+	manpage.PlainSwitches(root)
 	return root
 }
 

@@ -100,6 +100,17 @@ func TestHelpListsEveryCommand(t *testing.T) {
 	}
 }
 
+func TestHelpShowsPlainSwitches(t *testing.T) {
+	for args, want := range map[string]string{
+		"--help": "--version  ", "form --help": "--yes  ", "help promote": "--accept-loss  ", "server stop -h": "--help  ", "completion bash -h": "--no-descriptions  ",
+	} {
+		_, stdout, _ := pgproxy(t, strings.Fields(args)...)
+		if !strings.Contains(stdout, want) || strings.Contains(stdout, "[=") || strings.Contains(stdout, "(default false)") {
+			t.Errorf("%s prints\n%s\nwant %q, and no value after a switch", args, stdout, want)
+		}
+	}
+}
+
 func TestReport(t *testing.T) {
 	faults := configs.Faults{
 		{File: "f", Line: 1, Column: 2, Path: "a", Message: "x"},

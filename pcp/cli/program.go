@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/internal/text/cleantext"
+	"github.com/pgproxy/pgproxy/internal/text/manpage"
 	buildversion "github.com/pgproxy/pgproxy/internal/version"
 )
 
@@ -156,6 +157,7 @@ func newRootCommand(program, version string, stdout io.Writer) *cobra.Command {
 		}
 		return usage("%w; see %s --help", err, cmd.CommandPath())
 	})
+	manpage.PlainSwitches(root)
 	c.flags(root)
 	root.AddCommand(c.queryCommands()...)
 	root.AddCommand(c.controlCommands()...)

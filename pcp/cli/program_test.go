@@ -186,6 +186,9 @@ func TestHelp(t *testing.T) {
 		if cmd.Short == "" {
 			t.Errorf("%s has no help", cmd.CommandPath())
 		}
+		if usage := cmd.UsageString(); strings.Contains(usage, "[=true") {
+			t.Errorf("the help of %s is\n%s\nwant no value after a switch", cmd.CommandPath(), usage)
+		}
 	}
 	status, stdout, stderr := operate(t.Context(), "recover", "--help")
 	if status != exitOK || stderr != "" || !strings.Contains(stdout, "pg_basebackup") {

@@ -1,4 +1,4 @@
-// Package manpage generates a manual page from the help texts of a cobra command tree.
+// Package manpage generates a manual page from the help texts of a cobra command tree, and keeps the two alike.
 package manpage
 
 import (
