@@ -19,7 +19,7 @@ func TestParameterReferencePage(t *testing.T) {
 		title string
 		rules []rule
 	}{
-		{"pgpool-II 4.1 to 4.7 (pgpool.conf)", pgpoolRules},
+		{"pgpool-II 4.1 to 4.8 (pgpool.conf)", pgpoolRules},
 		{"PgBouncer 1.18 to 1.26 (pgbouncer.ini)", pgbouncerRules},
 	} {
 		fmt.Fprintf(&b, "\n## %s\n", product.title)

@@ -1,6 +1,6 @@
 package importer
 
-// pgpoolRules covers every parameter of pgpool.conf, for pgpool-II 4.1 to 4.7.
+// pgpoolRules covers every parameter of pgpool.conf, for pgpool-II 4.1 to 4.8.
 var pgpoolRules = []rule{
 	// Client connections.
 	{Taken, "listen.address", nil, []string{"listen_addresses=localhost", "port=9999"}},
@@ -62,9 +62,15 @@ var pgpoolRules = []rule{
 		"app_name_redirect_preference_list=", "database_redirect_preference_list=", "user_redirect_preference_list=",
 	}},
 	{Taken, "balance.transactions: until_write for every value, because reads on a standby see earlier writes (balance.consistency)", nil, []string{"disable_load_balance_on_write=transaction"}},
-	{NotNeeded, "by default, reads on a standby see the writes made through the same pgproxy (balance.consistency)", nil, []string{"dml_adaptive_object_relationship_list="}},
+	{NotNeeded, "by default, reads on a standby see the writes made through the same pgproxy (balance.consistency)", nil, []string{
+		"dml_adaptive_object_relationship_list=", "track_table_mutation_ttl_factor=5", "track_table_mutation_max_staleness=60000ms",
+		"track_table_mutation_cold_start_duration=2000ms", "track_table_mutation_table_buckets=1024", "track_table_mutation_table_size=2048",
+	}},
 	{Unsupported, "use balance.max_lag, which limits a standby's lag in time instead of bytes (10 s by default)", nil, []string{"delay_threshold=0B"}},
 	{Taken, "balance.max_lag", duration("balance.max_lag"), []string{"delay_threshold_by_time=0ms"}},
+	{Unsupported, `pgproxy runs no command, and computes a standby's lag from the WAL positions; check that "pgproxy nodes" shows it`, nil, []string{
+		"replication_delay_source_cmd=", "replication_delay_source_timeout=10s",
+	}},
 	{NotNeeded, "pgproxy skips a standby that lags too much, and sends the reads to the other servers", nil, []string{"prefer_lower_delay_standby=off"}},
 	{NotNeeded, "pgproxy probes each server every second by default (health.interval)", nil, []string{"sr_check_period=10s"}},
 	{NotNeeded, "pgproxy runs its checks as its own role (monitor.user)", nil, []string{"sr_check_user=", "sr_check_password=", "sr_check_database=postgres"}},

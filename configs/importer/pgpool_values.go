@@ -13,7 +13,7 @@ var pgpoolChoices = map[string]string{
 	"backend_flagN":                 "allow_to_failover disallow_to_failover always_primary always_master",
 	"check_temp_table":              "catalog trace none on off",
 	"client_min_messages":           messageLevels,
-	"disable_load_balance_on_write": "off transaction trans_transaction always dml_adaptive",
+	"disable_load_balance_on_write": "off transaction trans_transaction always dml_adaptive dml_adaptive_global",
 	"log_backend_messages":          "none terse verbose",
 	"log_error_verbosity":           "terse default verbose",
 	"log_min_messages":              messageLevels,

@@ -52,3 +52,21 @@ func TestDefaultsAreChoices(t *testing.T) {
 		}
 	}
 }
+
+func TestParametersOfPgpool48(t *testing.T) {
+	result, _ := read(t, "pgpool.conf", map[string]string{"pgpool.conf": threeHosts + `disable_load_balance_on_write = dml_adaptive_global
+track_table_mutation_ttl_factor = 5.0
+track_table_mutation_max_staleness = 60000
+track_table_mutation_table_size = 4096
+replication_delay_source_cmd = '/usr/local/bin/lag'
+replication_delay_source_timeout = 10
+`})
+	for text, want := range map[string]bool{
+		"table_size = 4096": true, "source_cmd = /usr/local/bin/lag": true,
+		"ttl_factor": false, "max_staleness": false, "source_timeout": false, "no such parameter": false, "does not know": false,
+	} {
+		if got := slices.ContainsFunc(result.Notes, func(n Note) bool { return strings.Contains(n.Short(), text) }); got != want {
+			t.Errorf("a note has %q = %v, want %v; the notes are %v", text, got, want, result.Notes)
+		}
+	}
+}
