@@ -1,6 +1,7 @@
 package configs
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -88,7 +89,7 @@ func (c *Config) HasMain() bool {
 func (f *File) EachCluster(check func(view *File)) {
 	for i := range f.Config.Clusters {
 		entry := &f.Config.Clusters[i]
-		view := &File{Name: f.Name, Config: f.Config.ForCluster(entry), whole: f, entry: fmt.Sprintf("clusters[%d]", i)}
+		view := &File{Name: f.Name, Config: f.Config.ForCluster(entry), whole: f, cluster: entry.Name, entry: fmt.Sprintf("clusters[%d]", i)}
 		check(view)
 		entry.setSections(view.Config)
 	}
@@ -153,4 +154,22 @@ func (v validator) unmanaged() {
 			v.fault(v.origins.path(i, "replication_address"), "is not possible here: "+onlyMain)
 		}
 	}
+}
+
+// Entrances returns the routes that admit clients to the cluster of f, which may be a view. If unrouted clients use
+// that cluster too, the last route is an empty one.
+func (f *File) Entrances() (routes []proxy.RouteConfig) {
+	c, name := f.Config, MainCluster
+	if f.whole != nil {
+		c, name = f.whole.Config, f.cluster
+	}
+	for _, r := range c.Routes {
+		if !r.Refuse && cmp.Or(r.Cluster, MainCluster) == name {
+			routes = append(routes, r)
+		}
+	}
+	if name == MainCluster && c.Unrouted != proxy.UnroutedRefuse {
+		routes = append(routes, proxy.RouteConfig{})
+	}
+	return routes
 }

@@ -35,9 +35,10 @@ type File struct {
 	positions map[string]position // position of each key and list item in the file, by path
 	secrets   secrets
 
-	// In a view that EachCluster has created, whole is the file, and entry is the path of the cluster in it.
-	whole *File
-	entry string
+	// In a view that EachCluster has created, whole is the file, and entry is the path of the named cluster in it.
+	whole   *File
+	cluster string
+	entry   string
 }
 
 // position is a line and column in the file. Both start at 1.

@@ -50,6 +50,53 @@ func TestImportIsAccepted(t *testing.T) {
 	}
 }
 
+// TestImportCausesNoWarning checks that pgproxy check warns only about a gap that the input has too.
+func TestImportCausesNoWarning(t *testing.T) {
+	const (
+		server  = "backend_hostname0 = '10.0.0.1'\n"
+		bouncer = "[pgbouncer]\nlisten_addr = *\nauth_file = userlist.txt\nadmin_users = bob\n"
+		forced  = "[databases]\napp = host=10.0.0.1 user=owner password=secret\n"
+		second  = "other = host=10.0.0.2 user=owner"
+		lack    = "method trust provides no password"
+	)
+	for _, tt := range []struct{ config, users, want string }{
+		{server + "pcp_listen_addresses = '*'", "", ""},
+		{server + "pcp_port = 9000", "", ""},
+		{forced + bouncer + "auth_type = any", "", ""},
+		{forced + second + " password=secret\n" + bouncer + "auth_type = trust", `"bob" ""`, ""},
+		{forced + second + "\n" + bouncer + "auth_type = hba\nauth_hba_file = hba.conf", `"bob" ""` + "\n" + `"owner" "secret"`, ""},
+		{"[databases]\n* = host=10.0.0.1\n[users]\nbob = pool_size=3\n" + bouncer, `"bob" "secret"`, ""},
+		{"[databases]\napp = host=10.0.0.1\nopen = host=10.0.0.1 auth_user=bob\n[users]\nbob = pool_size=3\n" + bouncer, `"bob" "secret"`, ""},
+		{forced + second + "\n" + bouncer + "auth_type = trust", `"bob" ""`, lack},
+		{forced + "own = host=10.0.0.1\n" + bouncer + "auth_type = trust", `"bob" ""`, lack},
+	} {
+		dir := t.TempDir()
+		for name, text := range map[string]string{"old.conf": tt.config, "userlist.txt": tt.users, "hba.conf": "host all bob all trust"} {
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(text+"\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		out := filepath.Join(dir, "new")
+		if status, _, stderr := pgproxy(t, "import", "-o", out, filepath.Join(dir, "old.conf")); status != exitOK {
+			t.Fatal(stderr)
+		}
+		// Without a socket, check does not ask a pgproxy that may run on this host.
+		config := filepath.Join(out, "pgproxy.yaml")
+		text, err := os.ReadFile(config)
+		if err != nil {
+			t.Fatal(err)
+		}
+		before, after, _ := strings.Cut(string(text), "\npcp:\n")
+		if err := os.WriteFile(config, []byte(before+"\npcp:\n  unix_socket: \"\"\n"+after), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		status, _, stderr := pgproxy(t, "check", config)
+		if status != exitOK || !strings.Contains(stderr, tt.want) || tt.want == "" && stderr != "" {
+			t.Errorf("after the import of\n%s\ncheck has the status %d and the warnings %q, want 0 and %q", tt.config, status, stderr, tt.want)
+		}
+	}
+}
+
 // TestImportKeepsFiles checks that a second import overwrites files only with --force, and never changes a
 // secret.
 func TestImportKeepsFiles(t *testing.T) {

@@ -124,6 +124,7 @@ func (r *router) database(db *database) {
 		// PgBouncer applies the pool settings of the forced user, not those of the client.
 		r.forced(db, role, pool.override(r.users.get(role)))
 	} else {
+		routed := 0 // number of users with a route of their own
 		for _, group := range r.groups {
 			var names []string
 			for _, user := range group {
@@ -133,9 +134,12 @@ func (r *router) database(db *database) {
 			}
 			if own := pool.override(group[0]); own != pool && names != nil {
 				r.add(db, setOf(names), own)
+				routed += len(names)
 			}
 		}
-		r.add(db, admits, pool)
+		if !admits.finite || routed < len(admits.names) {
+			r.add(db, admits, pool)
+		}
 	}
 	if admits.finite && r.fallback != nil && db != r.fallback {
 		r.refuse(db, nil)

@@ -72,7 +72,11 @@ func (t *translation) pgpoolListeners() {
 		if t.isSet(addresses.name) {
 			from = addresses
 		}
-		t.doc.set("pcp.listen", listenAddress(t.oneHost(addresses), port.value), from, "")
+		if address := listenAddress(t.oneHost(addresses), port.value); address == "" || t.boolValue("use_watchdog") {
+			t.doc.set("pcp.listen", address, from, "")
+		} else {
+			t.addNote(Unsupported, from, "a single pgproxy takes commands only on its Unix socket; for TCP, set pcp.token_file, and pcp.listen to "+address)
+		}
 	}
 }
 

@@ -146,7 +146,7 @@ var pgpoolRules = []rule{
 		"wd_lifecheck_query=SELECT 1", "wd_lifecheck_dbname=template1", "wd_lifecheck_user=", "wd_lifecheck_password=",
 	}},
 	// Administration, logging and file locations.
-	{Taken, "pcp.listen", nil, []string{"pcp_listen_addresses=localhost", "pcp_port=9898"}},
+	{Taken, "pcp.listen, if use_watchdog is on", nil, []string{"pcp_listen_addresses=localhost", "pcp_port=9898"}},
 	{NotNeeded, "pcp.unix_socket sets the path of the administration socket", nil, []string{"pcp_socket_dir=/tmp"}},
 	{NotNeeded, "pgproxy logs to standard error, which systemd sends to the journal", nil, []string{
 		"log_destination=stderr", "logging_collector=off", "log_directory=/tmp/pgpool_logs",

@@ -3,9 +3,11 @@ package member
 import (
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -35,5 +37,27 @@ func checkOtherHosts(f *configs.File, hba *auth.HBA) {
 func checkListed(f *configs.File, hba *auth.HBA) {
 	if list := f.Config.Auth.Networks; list != "" && list != "all" && !hba.UsesListed() {
 		f.AddWarning(cluster.ClientNetworks, "has no effect, because the client rules lack a line such as \"host all all %s scram-sha-256\"", auth.ListedNetworks)
+	}
+}
+
+// checkPasswords warns about rules that leave pgproxy without a password for the servers, unless every route has a
+// fixed role with a password. That is no error, because the servers may trust this host.
+func checkPasswords(f *configs.File, hba *auth.HBA, passwords *auth.Passfile) {
+	var stored map[string][]string // the databases of each role that has a password for all servers
+	if passwords != nil {
+		stored = passwords.Databases("*", "*")
+	}
+	lacksPassword := func(r proxy.RouteConfig) bool {
+		return r.Role == "" || r.PasswordFile == "" && !slices.Contains(stored[r.Role], "")
+	}
+	if !slices.ContainsFunc(f.Entrances(), lacksPassword) {
+		return
+	}
+	backends := make([]string, len(f.Config.Backends))
+	for i, b := range f.Config.Backends {
+		backends[i] = b.Address
+	}
+	for _, lack := range hba.LackPasswords(passwords, backends) {
+		f.AddWarning("auth.hba_file", "%v", lack)
 	}
 }

@@ -175,10 +175,6 @@ func checkFiles(f *configs.File) {
 	}
 	checkListed(f, hba)
 	checkOtherHosts(f, hba)
-	backends := make([]string, len(c.Backends))
-	for i, b := range c.Backends {
-		backends[i] = b.Address
-	}
 	for _, lack := range hba.LackMaps(maps) {
 		f.AddWarning("auth.hba_file", "%v", lack)
 	}
@@ -187,10 +183,7 @@ func checkFiles(f *configs.File) {
 			f.AddWarning("auth.hba_file", "%v", lack)
 		}
 	}
-	// A missing password is only a warning, because the servers may use trust authentication for this host.
-	for _, lack := range hba.LackPasswords(passwords.WithUsers(users), backends) {
-		f.AddWarning("auth.hba_file", "%v", lack)
-	}
+	checkPasswords(f, hba, passwords.WithUsers(users))
 }
 
 // serverVersion returns the major version of a data directory, or 0 if it cannot be read.
