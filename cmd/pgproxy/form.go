@@ -19,8 +19,9 @@ them, in any order. Once all have proved that they know the secret and belong to
 runs "pgproxy init", and the others run "pgproxy join". The one server with user data becomes the
 primary, or else the first one in the list.
 
-On a member, the command changes nothing. On a reinstalled host, it joins in place of the lost
-member. After an interruption, run it again.`,
+On a member, the command changes nothing. It fails after --wait if a listed host has never joined,
+but not if a member is down. On a reinstalled host, it joins in place of the lost member. After an
+interruption, run it again.`,
 		Example: `  pgproxy form 10.77.0.11 10.77.0.12 10.77.0.13 --vip 10.77.0.100/24 --secret-file form.secret`,
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -122,6 +122,8 @@ func TestFormKeepsData(t *testing.T) {
 		t.Fatalf("the status is\n%s\nwant the primary h2 and two standbys", out)
 	}
 	s.all(func(_ string, m *machine) { m.wantEffect(s.form, unchanged) })
+	h1.refuses(s.form+" 10.77.0.15 --wait 1s", "10.77.0.15 has not joined yet")
+	h1.wantEffect(s.form+" 10.77.0.15 --dry-run", unchanged)
 
 	h2.sql("app", "CREATE TABLE kept AS SELECT 42 AS n")
 	s.all(func(_ string, m *machine) {
@@ -130,6 +132,7 @@ func TestFormKeepsData(t *testing.T) {
 	h1.run("pgproxy failover off")
 	h2 = s.reinstall("h2", "another-name")
 	h2.wantRefusal(s.form+" --wait 8s", "pgproxy promote")
+	h1.wantEffect(s.form+" --wait 1s", unchanged) // The member h2 is down.
 	h1.run("pgproxy failover on")
 	h2.wantEffect(s.form, changed)
 	h2.run("pgproxy status --wait 50s | grep '^h2 .* streaming'")

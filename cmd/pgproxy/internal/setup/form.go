@@ -58,11 +58,7 @@ func (c *Form) Run(ctx context.Context) error {
 		return host.ErrLeaving
 	}
 	if hostfs.Exists(host.ConfigFile) && !hostfs.Exists(founding.PromiseFile) {
-		cfg, err := host.ReadConfig(host.ConfigFile)
-		if err == nil {
-			c.Conclude("%s is already a member. Nothing was changed.\n", cfg.Name)
-		}
-		return err
+		return c.repeat(ctx)
 	}
 	f, err := c.prepare()
 	if err != nil {
@@ -83,6 +79,33 @@ func (c *Form) Run(ctx context.Context) error {
 	c.Result.Changed = true
 	c.Conclude("\n%s is a member of the cluster. To wait for all standbys, run: sudo pgproxy status --wait 10m\n", f.view.Own.Name)
 	return nil
+}
+
+// repeat waits on a member until all listed hosts have joined. A member that is down has joined too, so the command
+// succeeds if the local one cannot be asked.
+func (c *Form) repeat(ctx context.Context) error {
+	cfg, err := host.ReadConfig(host.ConfigFile)
+	if err != nil {
+		return err
+	}
+	first, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	switch err := c.checkComplete(first); {
+	case err == nil:
+	case !errors.Is(err, errNotJoined):
+		c.Printf("It is unknown whether the other hosts have joined: %v\n", err)
+	case c.DryRun:
+		reason, _, _ := strings.Cut(err.Error(), "\n")
+		c.Printf("pgproxy form would wait, because %s.\n", reason)
+	default:
+		if err := dialog.Await(ctx, c.Wait, c.checkComplete); err != nil {
+			return fmt.Errorf("this host is a member, but the cluster is %w", err)
+		}
+	}
+	if ctx.Err() == nil {
+		c.Conclude("%s is already a member. Nothing was changed.\n", cfg.Name)
+	}
+	return ctx.Err()
 }
 
 // enter returns nil once Init or Join has succeeded.
@@ -261,8 +284,10 @@ func (f *forming) sourceOf(ctx context.Context, s *host.Server) string {
 	return ""
 }
 
+var errNotJoined = errors.New("has not joined yet")
+
 // checkComplete returns nil if every listed host is a member.
-func (f *forming) checkComplete(ctx context.Context) error {
+func (c *Form) checkComplete(ctx context.Context) error {
 	local, err := host.LocalMember()
 	if err != nil {
 		return err
@@ -272,11 +297,21 @@ func (f *forming) checkComplete(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, listed := range f.Hosts {
-		hasSeat := slices.ContainsFunc(status.Watchdog.Members, func(m pcp.Member) bool { return host.IsMember(m) && hostOf(m.Address) == listed })
-		hasServer := slices.ContainsFunc(status.Nodes, func(n pcp.Node) bool { return hostOf(n.Address) == listed })
-		if !hasSeat || !hasServer && !slices.Contains(f.Witnesses, listed) {
-			return errors.New(listed + " has not joined yet\nSee the output of pgproxy form there")
+	return c.checkJoined(ctx, status)
+}
+
+// checkJoined returns errNotJoined if the cluster lacks the member or the server of a listed host. Their state does
+// not matter.
+func (c *Form) checkJoined(ctx context.Context, status pcp.Status) error {
+	if len(status.Watchdog.Members) == 0 {
+		return errors.New("this member knows no members")
+	}
+	for _, listed := range c.Hosts {
+		isAt := func(address string) bool { return slices.Contains(resolveHost(ctx, hostOf(address)), listed) }
+		i := slices.IndexFunc(status.Watchdog.Members, func(m pcp.Member) bool { return host.IsMember(m) && isAt(m.Address) })
+		isOwn := func(n pcp.Node) bool { return n.Name == status.Watchdog.Members[i].Name || isAt(n.Address) }
+		if i < 0 || !slices.Contains(c.Witnesses, listed) && !slices.ContainsFunc(status.Nodes, isOwn) {
+			return fmt.Errorf("%s %w\nSee the output of pgproxy form there, or correct the list of hosts", listed, errNotJoined)
 		}
 	}
 	return nil

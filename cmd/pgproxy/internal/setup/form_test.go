@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"errors"
 	"net"
 	"net/netip"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/joining/founding"
+	"github.com/pgproxy/pgproxy/pcp"
 )
 
 const formSecret = "n0JSmWv3oXzPzMqzZ9nHqmEwIuN9V0b7V0aDq0xLw1k="
@@ -89,6 +91,37 @@ func TestFormHosts(t *testing.T) {
 		}
 		if err == nil && got != tt.want || !strings.HasPrefix(got, tt.want) {
 			t.Errorf("%s with the witnesses %q gives %q, want %q", tt.hosts, tt.witnesses, got, tt.want)
+		}
+	}
+}
+
+func TestFormKnowsWhoHasJoined(t *testing.T) {
+	status := pcp.Status{
+		Watchdog: pcp.Watchdog{Members: []pcp.Member{
+			{Name: "h1", Address: "10.77.0.11:9000", State: "leader"},
+			{Name: "down", Address: "10.77.0.12:9000", State: "lost"},
+			{Name: "serverless", Address: "10.77.0.13:9000", State: "follower"},
+			{Name: "configured", Address: "10.77.0.14:9000", State: "not a member"},
+			{Name: "named", Address: "localhost:9000", State: "unknown"},
+		}},
+		Nodes: []pcp.Node{
+			{Name: "h1", Address: "10.78.0.11:5432"},
+			{Name: "db2", Address: "10.77.0.12:5432", Status: "down"},
+			{Name: "configured", Address: "10.77.0.14:5432"},
+			{Name: "named", Address: "localhost:5432"},
+		},
+	}
+	for _, tt := range []struct{ hosts, witnesses, missing string }{
+		{"10.77.0.11 10.77.0.12 127.0.0.1", "", ""},
+		{"10.77.0.11 10.77.0.13", "10.77.0.13", ""},
+		{"10.77.0.11 10.77.0.13", "", "10.77.0.13"},
+		{"10.77.0.11 10.77.0.14", "", "10.77.0.14"},
+		{"10.77.0.11 10.77.0.15", "10.77.0.15", "10.77.0.15"},
+	} {
+		c := Form{Hosts: strings.Fields(tt.hosts), Witnesses: strings.Fields(tt.witnesses)}
+		err := c.checkJoined(t.Context(), status)
+		if tt.missing == "" && err != nil || tt.missing != "" && (!errors.Is(err, errNotJoined) || !strings.HasPrefix(err.Error(), tt.missing)) {
+			t.Errorf("%s with the witnesses %q gives %v, want the missing host %q", tt.hosts, tt.witnesses, err, tt.missing)
 		}
 	}
 }
