@@ -107,6 +107,17 @@ func TestSharedText(t *testing.T) {
 	}
 }
 
+func TestAssignmentOfDocument(t *testing.T) {
+	got, err := SharedAssignment("", "pool: {size: 5}\npostgresql: {work_mem: 8MB}\nclient_rules: local all all peer\n")
+	want := map[string]string{"pool.size": "5", "postgresql.work_mem": "8MB", "client_rules": "local all all peer\n"}
+	if err != nil || !maps.Equal(got, want) {
+		t.Errorf("the values are %v (%v), want %v", got, err, want)
+	}
+	if _, err := SharedAssignment("", "work_mem"); fmt.Sprint(err) != "document: want keys and values" {
+		t.Errorf("a word gives the error %v, want one that asks for keys and values", err)
+	}
+}
+
 func TestSpellLibraries(t *testing.T) {
 	for list, want := range map[string]string{"": "", "a,b": "a, b", " $libdir/a , b": `"$libdir/a", b`, `"a,b"`: `"a,b"`} {
 		if got := spellLibraries(list); got != want || spellLibraries(got) != want {

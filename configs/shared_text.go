@@ -20,8 +20,12 @@ import (
 // This file converts between the values of the shared configuration and the texts in which an operator writes them.
 // ParseShared checks the keys of pgproxy.yaml among them.
 
-// SharedAssignment returns the shared values for KEY=TEXT. There are several if key is a section.
+// SharedAssignment returns the shared values for KEY=TEXT. There are several if key is a section. The empty key is
+// the section that contains all others.
 func SharedAssignment(key, text string) (map[string]string, error) {
+	if key == "" {
+		return SharedValues("document", text)
+	}
 	values := make(map[string]string)
 	if key == cluster.ClientRules || strings.HasPrefix(key, cluster.PostgresPrefix) {
 		return values, addText(values, key, text)

@@ -48,7 +48,9 @@ type SharedDeps struct {
 
 // ConfigChange is a change of the shared configuration. It has either Document, or Set and Unset.
 type ConfigChange struct {
-	Set      map[string]string `json:"set,omitempty"`      // the text of each key, as pgproxy config set takes it
+	// Set has the text of each key, as pgproxy config set takes it. The text of the empty key is a document, which
+	// changes only the keys that it has.
+	Set      map[string]string `json:"set,omitempty"`
 	Unset    []string          `json:"unset,omitempty"`    // keys or sections
 	Document *string           `json:"document,omitempty"` // replaces all values
 	// Revision, if not nil, is the revision that the change must replace.

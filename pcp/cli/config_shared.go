@@ -130,12 +130,14 @@ again, which may differ from those of the other hosts.`,
 }
 
 func (c *console) configApplyCommand() *cobra.Command {
-	return &cobra.Command{
+	var merge bool
+	cmd := &cobra.Command{
 		Use:   "apply FILE",
 		Short: "Replace the shared configuration with a file",
 		Long: `Replace the whole shared configuration with FILE, or with the standard input if FILE is "-". Keys
-that the file lacks are removed. The file has the syntax of pgproxy.yaml, with the additional
-section postgresql and the key client_rules. "pgproxy config show --yaml" prints such a file.
+that the file lacks are removed, unless you add --merge. The file has the syntax of pgproxy.yaml,
+with the additional section postgresql and the key client_rules. "pgproxy config show --yaml"
+prints such a file.
 
 The checks and the exit status are those of "pgproxy config set". If the values are already
 shared, the command succeeds and says that nothing was changed.`,
@@ -148,9 +150,14 @@ shared, the command succeeds and says that nothing was changed.`,
 			if strings.TrimSpace(text) == "" { // probably the output of a failed command
 				return fmt.Errorf("%s is empty; to remove all shared values, apply a file that contains {}", args[0])
 			}
+			if merge { // A member of release 1.5.0 understands this request too.
+				return c.changeConfig(cmd.Context(), pcp.ConfigChange{Set: map[string]string{"": text}})
+			}
 			return c.changeConfig(cmd.Context(), pcp.ConfigChange{Document: &text})
 		},
 	}
+	cmd.Flags().BoolVar(&merge, "merge", false, "change only the keys that the file has, as config set does")
+	return cmd
 }
 
 func (c *console) configEditCommand() *cobra.Command {

@@ -1,13 +1,20 @@
 package cli
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
 
 // TestOptionsForAutomation checks that each command sends --if-needed and --dry-run, and prints its effect.
 func TestOptionsForAutomation(t *testing.T) {
+	document := filepath.Join(t.TempDir(), "shared.yaml")
+	if err := os.WriteFile(document, []byte("a: 1"), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for _, tt := range []struct{ args, route, body string }{
+		{"config apply --merge --dry-run " + document, "config/shared", `{"set":{"":"a: 1"},"dry_run":true}`},
 		{"attach h2 --if-needed", "attach", `{"node":"h2","if_needed":true}`},
 		{"detach h2 --if-needed", "detach", `{"node":"h2","if_needed":true}`},
 		{"promote h2 --if-needed --dry-run", "promote", `{"node":"h2","if_needed":true,"dry_run":true}`},

@@ -103,6 +103,7 @@ func testSharedCommands(t configTest, tokenFile string) {
 	document := t.file(t.run(h1, "config show --yaml", true) + "routes:\n  - {database: alias, dbname: " + pgserver.AppDatabase + "}\n")
 	t.run(h1, "config apply "+document, true, "revision 2")
 	t.run(h1, "config apply "+document, true, "nothing was changed")
+	t.run(h1, "config apply --merge "+t.file("postgresql: {work_mem: 9MB}"), true, "nothing was changed")
 	t.awaitClient(h2, "alias", "current_setting('work_mem')", "9MB")
 	t.Setenv("VISUAL", "sed -i s/9MB/10MB/")
 	t.run(h1, "config edit", true, "revision 3")
