@@ -8,8 +8,7 @@ pgproxy:
     pgproxy_vip: 10.77.0.100/24
     pgproxy_secret: "{{ lookup('file', 'form.secret') }}" # or a value from Ansible Vault
     pgproxy_package_file: "{{ lookup('fileglob', 'pgproxy_*_amd64.deb') }}"
-    pgproxy_client_networks: [10.77.0.0/24]
-    pgproxy_metrics_networks: [10.77.0.0/24]
     pgproxy_settings:
-      failover: {synchronous: "on"}
+      auth: {networks: [10.77.0.0/24]} # your clients
+      metrics: {networks: [10.77.0.0/24]} # your monitoring
       postgresql: {work_mem: 16MB}

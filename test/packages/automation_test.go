@@ -127,40 +127,45 @@ func TestAutomationWithAnsible(t *testing.T) {
 	control.runWithInput(deb, "cat >pgproxy_0.9.0_amd64.deb && dpkg -x *.deb / && cp -r /usr/share/doc/pgproxy/deploy/ansible . && mv *.deb /srv/dist/pgproxy.asc ansible")
 	control.run("cd ansible && " + documented(t, "automation.md", "Form a cluster", "pgproxy keygen"))
 	secret := strings.TrimSpace(control.run("cat ansible/form.secret"))
-	play := func(options, want string) {
+	playbook := "cd ansible && ANSIBLE_PIPELINING=1 " + documented(t, "automation.md", "Ansible", "ansible-playbook")
+	play := func(options string, want int) {
 		t.Helper()
-		began := time.Now()
-		line := documented(t, "automation.md", "Ansible", "ansible-playbook") + " -v --diff " + options
-		out, err := control.tryFor(5*time.Minute, "", "cd ansible && ANSIBLE_PIPELINING=1 "+line)
-		var got []string
-		for _, m := range regexp.MustCompile(`(?m)^h\d +: ok=\d+ +changed=(\d+)`).FindAllStringSubmatch(out, -1) {
-			got = append(got, m[1])
-		}
+		began, line := time.Now(), playbook+" -vvv --diff "+options
+		out, err := control.tryFor(5*time.Minute, "", line)
 		if err != nil {
 			t.Fatalf("%s: %v\n%s", line, err, out)
 		}
-		if strings.Join(got, " ") != want || strings.Contains(out, secret) {
-			t.Errorf("%s reports %v changes, want %s and no secret:\n%s", line, got, want, out)
+		got := 0
+		for _, m := range regexp.MustCompile(`(?m)^h\d +: ok=\d+ +changed=(\d+)`).FindAllStringSubmatch(out, -1) {
+			n, _ := strconv.Atoi(m[1])
+			got += n
+		}
+		if got != want || strings.Contains(out, secret) || regexp.MustCompile(`work_mem: \d`).MatchString(out) {
+			t.Errorf("%s reports %d changes, want %d, and neither the secret nor a setting's value:\n%s", line, got, want, out)
 		}
 		t.Logf("%s took %v", line, time.Since(began).Round(time.Second))
 	}
 
-	play("--check", "1 1 1")
+	control.run("touch ansible/pgproxy_0.8.10_amd64.deb ansible/pgproxy_0.9.0~rc1_amd64.deb") // Older packages must be ignored.
+	play("--check", 3)
 	h1.run("! command -v pgproxy")
-	play("", "4 3 3")
+	play("", 10)
 	c.all(func(_ string, m *machine) {
 		m.runWithInput(secret, "! grep -rlsFf - -D skip /etc /root /run /tmp /var/lib/pgproxy | grep .")
 	})
-	play("", "0 0 0")
-	control.run("sed -i s/16MB/24MB/ ansible/inventory.yaml")
-	play("--check", "1 0 0")
+	h1.run("pgproxy config set pool.size=33")
+	play("", 0)
+	control.run(`cd ansible && sed -i s/16MB/24MB/ inventory.yaml && echo '  check_mode: true' >>site.yaml`)
+	play("", 1)
+	control.run("sed -i /check_mode/d ansible/site.yaml")
 	if got := h1.sql("postgres", "SHOW work_mem"); got != "16MB\n" {
-		t.Errorf("work_mem after --check is %q, want 16MB", got)
+		t.Errorf("work_mem after a play in check mode is %q, want 16MB", got)
 	}
 
+	control.run("echo '  strategy: free' >>ansible/site.yaml")
 	h1.run("pgproxy vip move 10.77.0.100 h2 --if-needed")
 	update := "-e pgproxy_package_file= -e pgproxy_version=1.0.0 -e pgproxy_repository=" + url
-	play(update, "5 4 4")
+	play(update, 13)
 	var restarts []string
 	for name, m := range c.hosts {
 		for line := range strings.Lines(m.run("journalctl -o short-unix -u pgproxy | grep -E ': (Stopping|Started) pgproxy' | tail -n 2")) {
@@ -171,8 +176,17 @@ func TestAutomationWithAnsible(t *testing.T) {
 	if got := regexp.MustCompile(`[\d.]+ h`).ReplaceAllString(strings.Join(restarts, " "), "h"); got != "h1 h1 h3 h3 h2 h2" {
 		t.Errorf("the stops and starts are %q, want one host at a time, and h2 last", restarts)
 	}
-	play(update, "0 0 0")
+	play(update, 0)
 	c.hosts["h3"].awaitOutput("pgproxy server psql -Atc 'SHOW work_mem'", "^24MB")
+
+	// While a member is down, the role applies the settings, and then fails.
+	c.hosts["h3"].run("pgproxy config show | grep pool.size && systemctl stop pgproxy")
+	line := playbook + " " + update + " -e pgproxy_wait=1s -e pgproxy_remove_other_settings=true"
+	if out, err := control.tryFor(5*time.Minute, "", line); err == nil || !strings.Contains(out, "not ready after 1s") {
+		t.Errorf("%s: %v, want the error of pgproxy status --wait:\n%s", line, err, out)
+	}
+	c.hosts["h2"].run("pgproxy config show >shown && grep work_mem shown && ! grep pool.size shown")
+	c.hosts["h3"].run("systemctl start pgproxy && pgproxy status --wait 50s")
 	h1.server()
 	c.survivesFailover(lab, "h1", "h2")
 }

@@ -13,10 +13,15 @@ pgproxy_form_options: []
 #   pgproxy_address   the IP address at which the other hosts reach it, if that is not ansible_host
 #   pgproxy_witness   true for a host without a server
 
-# The packages of PostgreSQL and of your extensions. The role installs them, but never updates them.
-pgproxy_server_packages: [postgresql-15]
+# The major version of PostgreSQL. By default, it is that of the cluster. A new cluster gets the version that its hosts
+# have already, or else the distribution's.
+pgproxy_postgresql_version: "{{ pgproxy_found_version }}"
 
-# pgproxy comes from this deb on the control node. If that is empty, it comes from apt.
+# The packages of PostgreSQL and of your extensions. The role installs them, but never updates them.
+pgproxy_server_packages: ["postgresql-{{ pgproxy_postgresql_version }}"]
+
+# pgproxy comes from this deb on the control node, or from the newest one of several that fileglob has found. If the
+# variable is empty, it comes from apt.
 pgproxy_package_file: ""
 
 # The URL of a signed repository to add to apt, and the file with its public key on the control node.
@@ -26,13 +31,11 @@ pgproxy_repository_key: pgproxy.asc
 # The version to install from apt. If it is empty, the installed version stays.
 pgproxy_version: ""
 
-# The whole shared configuration, as for pgproxy config apply. With null, the role leaves it alone.
+# Keys of the shared configuration, as for pgproxy config apply. With null, the role leaves it alone.
 pgproxy_settings: null
 
-# The networks of the clients and of the monitoring, other than those of the hosts. They become the shared keys
-# auth.networks and metrics.networks. With null, the role sets none.
-pgproxy_client_networks: null
-pgproxy_metrics_networks: null
+# With true, the role removes the keys that pgproxy_settings lacks, including those from pgproxy config set.
+pgproxy_remove_other_settings: false
 
 # How long a host waits for the others, and for a complete cluster.
 pgproxy_wait: 10m

@@ -22,12 +22,13 @@
       vars:
         pgproxy_command: >-
           pgproxy form --secret-file /run/pgproxy-form.secret --wait {{ pgproxy_wait }} --yes -o json
-          {{ '--dry-run' if ansible_check_mode else '' }} {{ '--vip ' ~ pgproxy_vip if pgproxy_vip else '' }}
+          {{ '--dry-run' if pgproxy_check_mode else '' }} {{ '--vip ' ~ pgproxy_vip if pgproxy_vip else '' }}
           {% for host in groups[pgproxy_group] | map('extract', hostvars) %}
           {{ '--witness' if host.pgproxy_witness | default(false) | bool else '' }}
           {{ host.pgproxy_address | default(host.ansible_host) | default(host.inventory_hostname) }}
           {% endfor %}
       register: pgproxy_form
+      ignore_errors: true # The host fails after the settings are applied, because they may be the cause.
       changed_when: pgproxy_form.stdout is search('"(changed|would_change)":true')
   always:
     - name: Remove the secret

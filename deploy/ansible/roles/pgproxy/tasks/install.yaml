@@ -1,22 +1,34 @@
 ---
 - name: Install PostgreSQL
-  ansible.builtin.apt:
-    name: "{{ pgproxy_server_packages }}"
-    cache_valid_time: 86400
+  ansible.builtin.import_tasks: postgresql.yaml
   when: not pgproxy_witness | default(false) | bool
 
-- name: Copy the package
-  ansible.builtin.copy:
-    src: "{{ pgproxy_package_file }}"
-    dest: /var/cache/pgproxy.deb
-    mode: "0644"
+- name: Copy the newest package
   when: pgproxy_package_file | length > 0
-  register: pgproxy_copy
+  vars:
+    # lookup joins several files with commas, and query returns a list.
+    pgproxy_files: "{{ ([pgproxy_package_file] | flatten | join(',') | replace('.deb,', '.deb\n')).splitlines() }}"
+    pgproxy_names: "{{ pgproxy_files | map('basename') | list }}"
+  block:
+    - name: Sort the packages by version
+      ansible.builtin.command:
+        cmd: sort -t _ -k 2,2V
+        stdin: "{{ pgproxy_names | join('\n') }}"
+      check_mode: false
+      register: pgproxy_sorted
+      changed_when: false
+
+    - name: Copy the package
+      ansible.builtin.copy:
+        src: "{{ pgproxy_files[pgproxy_names.index(pgproxy_sorted.stdout_lines[-1])] }}"
+        dest: /var/cache/pgproxy.deb
+        mode: "0644"
+      register: pgproxy_copy
 
 - name: Install pgproxy from the file
   ansible.builtin.apt:
     deb: /var/cache/pgproxy.deb
-  when: pgproxy_package_file | length > 0 and not (ansible_check_mode and pgproxy_copy is changed)
+  when: pgproxy_package_file | length > 0 and not (pgproxy_check_mode and pgproxy_copy is changed)
   register: pgproxy_from_file
 
 - name: Install the key of the repository
@@ -38,7 +50,7 @@
   ansible.builtin.apt:
     name: "pgproxy{{ '=' ~ pgproxy_version if pgproxy_version else '' }}"
     update_cache: true
-  when: pgproxy_package_file | length == 0 and not (ansible_check_mode and pgproxy_source is changed)
+  when: pgproxy_package_file | length == 0 and not (pgproxy_check_mode and pgproxy_source is changed)
   register: pgproxy_from_apt
 
 - name: Note whether the package changes

@@ -1,7 +1,7 @@
 ---
 - name: Update the member {{ pgproxy_turn }}
-  when: inventory_hostname == pgproxy_turn
-  any_errors_fatal: true
+  delegate_to: "{{ pgproxy_turn }}"
+  check_mode: "{{ pgproxy_check_mode }}"
   block:
     - name: Restart pgproxy
       ansible.builtin.systemd:
