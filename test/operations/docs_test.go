@@ -138,12 +138,13 @@ func yamlField(t reflect.Type, name string) (reflect.Type, bool) {
 	return nil, false
 }
 
-// TestDocumentedMetricsExist checks that the name of every documented metric occurs in the source code.
+// TestDocumentedMetricsExist checks that the name of every documented metric occurs in the source code. The variables
+// of the Ansible role have the same prefix.
 func TestDocumentedMetricsExist(t *testing.T) {
-	made := sources(t)
+	made, variables := sources(t), readFile(t, filepath.Join(root, "deploy/ansible/roles/pgproxy/defaults/main.yaml"))
 	for _, page := range pages(t) {
 		for _, m := range regexp.MustCompile(`\bpgproxy_([a-z_]+)`).FindAllStringSubmatch(readFile(t, filepath.Join(root, page)), -1) {
-			if !regexp.MustCompile(`"(pgproxy_)?` + m[1] + `"`).MatchString(made) {
+			if !regexp.MustCompile(`"(pgproxy_)?`+m[1]+`"`).MatchString(made) && !strings.Contains(variables, "\n"+m[0]+":") {
 				t.Errorf("%s: nothing makes the metric %s", page, m[0])
 			}
 		}
