@@ -202,3 +202,33 @@ func TestDamageBeforeMinimumRecoveryPoint(t *testing.T) {
 		t.Errorf("with a damaged record, the verdict is %q, want damaged", got)
 	}
 }
+
+// TestDamageInEarlierSegment checks that a candidate's WAL ends at a damaged record, although later segments are intact.
+func TestDamageInEarlierSegment(t *testing.T) {
+	s := crashAfter(t, "fork: "+insertRow, "second: "+insertRow, "SELECT pg_switch_wal()", insertRow, "SELECT pg_switch_wal()", "last: "+insertRow)
+	if got, err := s.agent.walEndAfter(t.Context(), s.at["fork"], s.segment); err != nil || got <= s.at["last"] {
+		t.Errorf("with intact WAL, walEndAfter = %v, %v; want an end after %v", got, err, s.at["last"])
+	}
+	for _, name := range []string{"fork", "second"} {
+		s.change(s.flip(name))
+		if got, err := s.agent.walEndAfter(t.Context(), s.at["fork"], s.segment); err != nil || got > s.at[name] || got+8 <= s.at[name] {
+			t.Errorf("with damage at %v, walEndAfter = %v, %v; want that position", s.at[name], got, err)
+		}
+	}
+}
+
+// TestSurplusWithSegmentOfLaterTimeline gives a former primary its successor's first segment, as restore_command does at
+// a start that then fails. The examination must still read the server's own commits.
+func TestSurplusWithSegmentOfLaterTimeline(t *testing.T) {
+	s := crashAfter(t, "fork: "+insertRow, pastLimit, insertRow)
+	successor := append([]byte(nil), s.intact...)
+	clear(successor[uint64(s.at["fork"])%s.segment:])
+	dir := s.agent.server.WALDir()
+	if err := errors.Join(os.WriteFile(filepath.Join(dir, pgwal.FileName(2, uint64(s.at["fork"])/s.segment, s.segment)), successor, 0o600),
+		os.WriteFile(filepath.Join(dir, "00000002.history"), fmt.Appendf(nil, "1\t%v\tno recovery target specified\n", s.at["fork"]), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if verdict, loss := s.verdict(500*time.Millisecond), s.loss(); verdict != "above the limit" || loss != "2" {
+		t.Errorf("the verdict is %q and the loss %q, want above the limit and 2", verdict, loss)
+	}
+}

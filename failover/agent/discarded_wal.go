@@ -59,7 +59,7 @@ func (a *Agent) reportUnknownLoss(code cause.Code) {
 func (a *Agent) readLoss(ctx context.Context, timeline uint32, left cluster.LSN) (cluster.Loss, error) {
 	ctx, cancel := context.WithTimeout(ctx, lossTimeout)
 	defer cancel()
-	wal, err := a.stoppedWAL(ctx)
+	wal, err := a.stoppedWAL(ctx, timeline)
 	if err != nil {
 		return cluster.Loss{}, err
 	} else if wal.End <= left {

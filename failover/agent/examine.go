@@ -12,7 +12,7 @@ import (
 // examine looks for commits in the WAL that the cluster lacks, and leaves the result in t.
 func (a *Agent) examine(ctx context.Context, t *task) error {
 	a.preventPrimaryStart()
-	wal, err := a.stoppedWAL(ctx)
+	wal, err := a.stoppedWAL(ctx, t.step.Surplus.Timeline)
 	if err != nil {
 		return err
 	}
@@ -31,13 +31,14 @@ func (a *Agent) examine(ctx context.Context, t *task) error {
 	return nil
 }
 
-// stoppedWAL returns the WAL that the server's files hold. It needs no running server.
-func (a *Agent) stoppedWAL(ctx context.Context) (commits.WAL, error) {
+// stoppedWAL returns the WAL that the server's files hold. It needs no running server. It ignores the timelines after
+// the given one and that of the control file, whose segments restore_command may have fetched.
+func (a *Agent) stoppedWAL(ctx context.Context, timeline uint32) (commits.WAL, error) {
 	control, err := a.server.ReadControl(ctx)
 	if err != nil {
 		return commits.WAL{}, err
 	}
-	own, err := readWALExtent(a.server.DataDir(), control.Checkpoint)
+	own, err := readWALExtentUpTo(a.server.DataDir(), max(timeline, control.NewestTimeline()), control.Checkpoint)
 	if err != nil {
 		return commits.WAL{}, err
 	}

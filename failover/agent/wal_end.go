@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -60,15 +61,64 @@ func (a *Agent) walEndAfter(ctx context.Context, from cluster.LSN, segment uint6
 		}
 		files, timeline = append(files, file), at
 	}
+	readable, err := a.readableSegments(ctx, files, from, segment)
+	if err != nil {
+		return 0, err
+	}
 	// Search backward, because the last segment may contain only the continuation of a record.
-	for len(files) > 0 {
-		last := files[len(files)-1]
-		files = files[:len(files)-1]
-		if end, err := a.lastRecordEnd(ctx, filepath.Join(dir, last), from, segment); end > from || err != nil {
+	for i := readable - 1; i >= 0; i-- {
+		end, err := a.lastRecordEnd(ctx, sameTimeline(files[i:min(i+2, len(files))]), from, segment)
+		if end > from || err != nil {
 			return end, err
 		}
 	}
 	return from, nil
+}
+
+// sameTimeline returns the first of the segments, and those that follow it on its timeline.
+func sameTimeline(files []string) []string {
+	if n := slices.IndexFunc(files, func(f string) bool { return f[:8] != files[0][:8] }); n >= 0 {
+		return files[:n]
+	}
+	return files
+}
+
+// waldumpStop matches the error with which pg_waldump stops at an invalid record. The position is that of the last valid
+// record, or the start if there is none.
+var waldumpStop = regexp.MustCompile(`(?:error in WAL record at|could not find a valid record after) ([0-9A-F]+/[0-9A-F]+)`)
+
+// readableSegments returns the number of consecutive segments up to the one in which the last valid record after from
+// begins. The replay ends at the first damaged record, however much WAL follows it.
+func (a *Agent) readableSegments(ctx context.Context, files []string, from cluster.LSN, segment uint64) (int, error) {
+	for n := 0; n < len(files)-1; { // lastRecordEnd finds the damage in a single segment.
+		group, stop := sameTimeline(files[n:]), ""
+		err := a.dumpWAL(ctx, group, from, segment, func(line string) {
+			if m := waldumpStop.FindStringSubmatch(line); m != nil {
+				stop = m[1]
+			}
+		}, "--quiet")
+		if err != nil {
+			return 0, err
+		}
+		if stop != "" {
+			at, err := cluster.ParseLSN(stop)
+			return min(len(files), int(uint64(max(at, from))/segment-uint64(from)/segment)+1), err
+		}
+		n += len(group)
+	}
+	return len(files), nil
+}
+
+// dumpWAL runs pg_waldump on consecutive segments of one timeline. It skips the records before from, because damage
+// among those does not stop the replay.
+func (a *Agent) dumpWAL(ctx context.Context, files []string, from cluster.LSN, segment uint64, line func(string), options ...string) error {
+	first := max(from, datadir.ParseWALFile(files[0], segment).Start)
+	options = append(options, "--path="+filepath.Join(a.server.DataDir(), "pg_wal"), "--start="+first.String(), files[0], files[len(files)-1])
+	err := a.server.RunChild(ctx, a.server.Command(ctx, "pg_waldump", options...), line)
+	if _, ok := errors.AsType[*local.NotStartedError](err); ok && ctx.Err() == nil {
+		return err
+	}
+	return ctx.Err() // The exit status is ignored, because pg_waldump reports an error at the end of the WAL.
 }
 
 // newestSegment returns the file that holds the segment with the given number on the newest timeline,
@@ -102,22 +152,17 @@ func newestSegment(dir string, timeline uint32, number, segment uint64) (file st
 // waldumpRecord matches the total length and the position of a record in a line of pg_waldump's output.
 var waldumpRecord = regexp.MustCompile(`len \(rec/tot\): *\d+/ *(\d+),.* lsn: ([0-9A-F]+/[0-9A-F]+),`)
 
-// lastRecordEnd returns the end of the last complete record that begins in a WAL segment, or 0 if no record
-// begins there. It skips the records before from, because damage among those does not stop the replay.
-func (a *Agent) lastRecordEnd(ctx context.Context, file string, from cluster.LSN, segment uint64) (end cluster.LSN, err error) {
-	last, first := "", max(from, datadir.ParseWALFile(filepath.Base(file), segment).Start)
-	err = a.server.RunChild(ctx, a.server.Command(ctx, "pg_waldump", "--start="+first.String(), file), func(line string) {
+// lastRecordEnd returns the end of the last complete record in the given segments, or 0 if no record begins there.
+func (a *Agent) lastRecordEnd(ctx context.Context, files []string, from cluster.LSN, segment uint64) (end cluster.LSN, err error) {
+	last := ""
+	err = a.dumpWAL(ctx, files, from, segment, func(line string) {
 		if strings.HasPrefix(line, "rmgr:") {
 			last = line
 		}
 	})
-	if ctx.Err() != nil {
-		return 0, ctx.Err()
-	}
-	if _, ok := errors.AsType[*local.NotStartedError](err); ok {
+	if err != nil {
 		return 0, err
 	}
-	// The exit status is ignored, because pg_waldump reports an error at the end of the WAL.
 	m := waldumpRecord.FindStringSubmatch(last)
 	if m == nil {
 		return 0, nil

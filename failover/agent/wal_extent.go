@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -29,12 +30,17 @@ var segmentName = regexp.MustCompile(`^[0-9A-F]{24}$`)
 // Flushed WAL has no gaps, and a recycled page still has its old address, so a binary search over the page headers
 // finds the end with a few reads.
 func readWALExtent(dataDir string, from cluster.LSN) (*cluster.WALExtent, error) {
-	dir := filepath.Join(dataDir, "pg_wal")
+	return readWALExtentUpTo(dataDir, math.MaxUint32, from)
+}
+
+// readWALExtentUpTo is like readWALExtent, but ignores the timelines after the given one.
+func readWALExtentUpTo(dataDir string, timeline uint32, from cluster.LSN) (*cluster.WALExtent, error) {
+	dir, last := filepath.Join(dataDir, "pg_wal"), fmt.Sprintf("%08X", timeline)
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, fmt.Errorf("find the end of the WAL: %w", err)
 	}
-	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return !segmentName.MatchString(e.Name()) })
+	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return !segmentName.MatchString(e.Name()) || e.Name()[:8] > last })
 	for len(entries) > 0 {
 		newest := entries[len(entries)-1].Name()
 		first := slices.IndexFunc(entries, func(e os.DirEntry) bool { return e.Name()[:8] == newest[:8] })

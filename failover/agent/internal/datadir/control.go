@@ -107,6 +107,9 @@ func (c Control) End(dataDir string) (cluster.LSN, uint32, error) {
 // checkpoint record, because PostgreSQL flushes the WAL before it updates the control file.
 func (c Control) Flushed() cluster.LSN { return max(c.Checkpoint+1, c.minRecovery) }
 
+// NewestTimeline returns the newest timeline that the server is known to have written or replayed.
+func (c Control) NewestTimeline() uint32 { return max(c.Timeline, c.minTimeline) }
+
 // recordLength reads the length of the latest checkpoint record from the WAL. The length is the first field
 // of the record header and never spans two pages (XLogRecord in access/xlogrecord.h).
 func recordLength(dataDir string, c Control) (uint32, error) {
