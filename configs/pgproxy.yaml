@@ -156,7 +156,7 @@ auth:
 # `clusters` or `failover.mode: patroni`. Each entry has these keys:
 # - `name`: A unique name of up to 63 letters, digits, dots, dashes and underscores, beginning
 #   with a letter or digit. `primary` and `standby` are reserved. Names that differ only in case
-#   are an error with `failover.synchronous`, and a warning otherwise.
+#   prevent synchronous replication.
 # - `address`: A unique `host:port`. The host can be the directory of a Unix socket.
 # - `replication_address`: A unique `host:port` of the same server on a network for replication.
 #   The agents of the other servers use it for streaming, pg_rewind and pg_basebackup. Clients and
@@ -423,18 +423,21 @@ failover:
   slot_keep: 17179869184
   # Whether commits wait for a standby, so that a failover cannot lose them. This key and the next
   # three must be the same on all members. `on` and `strict` require `mode: managed`.
+  # - `auto`: Like `on`, once a standby has caught up. Like `off` if the primary has its own
+  #   `synchronous_standby_names` or is on DRBD, and in the other modes.
   # - `off`: pgproxy leaves `synchronous_standby_names` to you.
   # - `on`: pgproxy manages that setting. If no standby is available, writes continue unprotected.
   # - `strict`: Like `on`, but commits wait if no standby is available.
-  synchronous: off
-  # The number of standbys that must confirm each commit. With `synchronous` enabled, it must be
+  synchronous: auto
+  # The number of standbys that must confirm each commit. With `on` and `strict`, it must be
   # less than the number of servers that have an agent. Range: 1 to 100.
   synchronous_standbys: 1
-  # Which standbys confirm commits.
+  # Which standbys confirm commits. If the key is empty, `auto` uses `any`, and the others `first`.
   # - `first`: pgproxy chooses exactly the required number of standbys, and replaces one that
   #   fails.
-  # - `any`: All standbys are candidates, and the fastest ones confirm.
-  synchronous_method: first
+  # - `any`: The fastest candidates confirm. `auto` chooses one candidate more than the required
+  #   number, and `on` and `strict` choose all standbys.
+  synchronous_method: ""
   # Where those standbys are: at `any` site, or at an `other` site than the primary.
   synchronous_site: any
   # Which logical replication slots survive a failover, on PostgreSQL 17 and later. If the key is

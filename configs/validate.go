@@ -198,12 +198,12 @@ func (v validator) backends() {
 }
 
 // standbyNames reports backend names that differ only in case. A standby streams with its name as
-// application_name, which PostgreSQL matches against synchronous_standby_names case-insensitively. Without
-// failover.synchronous such names work, and earlier releases accepted them, so they cause only a warning.
+// application_name, which PostgreSQL matches against synchronous_standby_names case-insensitively. Such names
+// work with asynchronous replication, which auto then keeps, so they are a fault only with on and strict.
 // nameRule excludes the names that PostgreSQL would truncate or rewrite.
 func (v validator) standbyNames() {
 	report := v.warning
-	if v.Failover.Synchronous != failover.SynchronousOff {
+	if v.Failover.Synchronous.Required() {
 		report = v.fault
 	}
 	seen := make(map[string]string)
@@ -369,8 +369,10 @@ func (v validator) failover() {
 	if f.SlotKeep < 0 {
 		v.fault("failover.slot_keep", "must not be less than 0, got %d", f.SlotKeep)
 	}
-	oneOf(v, "failover.synchronous", f.Synchronous, failover.SynchronousOff, failover.SynchronousOn, failover.SynchronousStrict)
-	oneOf(v, "failover.synchronous_method", f.SynchronousMethod, failover.MethodFirst, failover.MethodAny)
+	oneOf(v, "failover.synchronous", f.Synchronous, failover.SynchronousAuto, failover.SynchronousOff, failover.SynchronousOn, failover.SynchronousStrict)
+	if f.SynchronousMethod != "" {
+		oneOf(v, "failover.synchronous_method", f.SynchronousMethod, failover.MethodFirst, failover.MethodAny)
+	}
 	v.between("failover.synchronous_standbys", f.SynchronousStandbys, 1, 100)
 	if f.LogicalSlots != "" {
 		oneOf(v, "failover.logical_slots", f.LogicalSlots, cluster.SlotsFlagged, cluster.SlotsAll, cluster.SlotsOff)
@@ -385,7 +387,7 @@ func (v validator) failover() {
 		}
 	}
 	switch {
-	case f.Synchronous == failover.SynchronousOff:
+	case !f.Synchronous.Required():
 	case f.Mode != failover.ModeManaged:
 		v.fault("failover.synchronous", "needs failover.mode: managed")
 	case len(v.Backends) > 0 && !v.Partial() && f.SynchronousStandbys >= managed:

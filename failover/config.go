@@ -24,12 +24,19 @@ type Synchronous string
 
 // The values of failover.synchronous.
 const (
+	// SynchronousAuto acts as SynchronousOn once a standby has caught up. It acts as SynchronousOff where
+	// cluster.State.AutoSyncApplies is false, and for a primary with its own synchronous_standby_names.
+	SynchronousAuto   Synchronous = "auto"
 	SynchronousOff    Synchronous = "off"    // the operator manages synchronous_standby_names
 	SynchronousOn     Synchronous = "on"     // commits wait for a standby as long as one is available
 	SynchronousStrict Synchronous = "strict" // commits wait even if no standby is available
 )
 
-// SynchronousMethod is the value of failover.synchronous_method.
+// Required reports whether the operator has asked for synchronous replication. Whatever prevents it is then a fault.
+func (s Synchronous) Required() bool { return s == SynchronousOn || s == SynchronousStrict }
+
+// SynchronousMethod is the value of failover.synchronous_method. The zero value stands for MethodAny with
+// SynchronousAuto, and otherwise for MethodFirst.
 type SynchronousMethod string
 
 // The values of failover.synchronous_method.
@@ -37,7 +44,9 @@ const (
 	// MethodFirst lists only as many standbys in synchronous_standby_names as must confirm a commit. The
 	// other standbys are spares.
 	MethodFirst SynchronousMethod = "first"
-	MethodAny   SynchronousMethod = "any" // list all standbys, and let any of them confirm a commit
+	// MethodAny lets the fastest of the listed standbys confirm a commit. SynchronousAuto lists one more than must
+	// confirm, and the other values list all.
+	MethodAny SynchronousMethod = "any"
 )
 
 // SynchronousSite is the value of failover.synchronous_site.
@@ -91,18 +100,26 @@ type Config struct {
 	RestartAfterUpdate bool `yaml:"restart_after_update"`
 }
 
-// Rule returns the settings for synchronous replication, or nil if pgproxy does not manage it.
+// Rule returns the settings for synchronous replication, or nil if pgproxy never manages it.
 func (c Config) Rule() *cluster.SyncRule {
 	if c.Synchronous == SynchronousOff || c.Synchronous == "" || c.Mode != ModeManaged {
 		return nil
 	}
 	rule := &cluster.SyncRule{Strict: c.Synchronous == SynchronousStrict, Method: cluster.SyncFirst, Standbys: c.SynchronousStandbys}
-	if c.SynchronousMethod == MethodAny {
+	rule.OtherSite, rule.Auto = c.SynchronousSite == SiteOther, c.Synchronous == SynchronousAuto
+	if c.SynchronousMethod == MethodAny || c.SynchronousMethod == "" && rule.Auto {
 		rule.Method = cluster.SyncAny
 	}
-	rule.OtherSite = c.SynchronousSite == SiteOther
 	return rule
 }
+
+// AutoSynchronous reports whether Rule returns the rule of SynchronousAuto.
+func (c Config) AutoSynchronous() bool {
+	return c.Synchronous == SynchronousAuto && c.Mode == ModeManaged
+}
+
+// ConfirmsAtAnySite reports whether standbys at the primary's site may confirm commits by themselves.
+func (c Config) ConfirmsAtAnySite() bool { return c.Rule() != nil && c.SynchronousSite != SiteOther }
 
 // Default returns the default configuration.
 func Default() Config {
@@ -119,7 +136,7 @@ func Default() Config {
 		HungAfter:   3 * time.Second,
 		SlotKeep:    16 << 30,
 
-		Synchronous: SynchronousOff, SynchronousMethod: MethodFirst, SynchronousStandbys: 1, SynchronousSite: SiteAny,
+		Synchronous: SynchronousAuto, SynchronousStandbys: 1, SynchronousSite: SiteAny,
 		RestartAfterUpdate: true,
 	}
 }

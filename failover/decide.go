@@ -130,7 +130,7 @@ func Decide(in Input) Decision {
 		if !p.reached(b) {
 			d.Unreached = append(d.Unreached, b.Name)
 		}
-		if l := p.agentReport(p.state.Backend(p.state.Primary)); l != nil && l.Server == cluster.ServerPrimary && !slices.Contains(l.Followers, b.Name) {
+		if p.disconnected(b) {
 			d.Gone = append(d.Gone, b.Name)
 		}
 	}
@@ -335,7 +335,7 @@ func (p *pass) configsAgree() bool {
 		if !p.in.present(v) {
 			continue
 		}
-		if r, ok := p.in.Reports[v]; !ok || r.Config != p.in.Config {
+		if r, ok := p.in.Reports[v]; !ok || r.Config != p.state.FingerprintInEffect(p.in.Config) {
 			return false
 		}
 		have++

@@ -2,6 +2,7 @@ package failover
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -21,12 +22,26 @@ func (p *pass) awaitsStart(old *cluster.Backend) *cause.Cause {
 	untried := l != nil && l.Untried && old.Eligible() && sinceFirstLeader(p.in.Reports[old.Agent]) < p.in.StartWait
 	switch {
 	case p.restored(old):
-	case p.mayBeBooting(old) && !p.standbyHasAllWAL(old):
+	case p.mayBeBooting(old) && !p.standbyHasAllWAL(old) && !p.dispensable(old):
 		return cause.Quote(fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait))
 	case untried && p.acceptedStandby() == "":
 		return cause.Quote("its agent is about to start it")
 	}
 	return nil
+}
+
+// dispensable reports whether the primary's host is missing, and a failover would lose neither a commit nor a logical
+// slot. An operator's own synchronous_standby_names proves nothing here, because PostgreSQL may have switched to
+// another standby just before the power failed.
+func (p *pass) dispensable(old *cluster.Backend) bool {
+	if p.state.Guarantee == nil || p.in.present(old.Agent) || p.in.yetToReport(old.Agent) {
+		return false
+	}
+	reports := p.presentReports()
+	return reports.HaveAllCommits(&p.state) && !slices.ContainsFunc(p.state.Backends, func(b cluster.Backend) bool {
+		l := reports.RunningStandby(&p.state, b.Name)
+		return l != nil && b.Preference.Promotable() && len(reports.SlotsLostBy(&p.state, l)) > 0
+	})
 }
 
 // mayBeBooting reports whether the primary may still be starting after a power failure: the members have just started, a

@@ -28,14 +28,19 @@ func manageSyncStandbys(p *pass) {
 	l := p.agentReport(primary)
 	works := l.IsPrimaryOn(p.state.Timeline) && primary.Status == cluster.StatusUp
 	justAdopted := p.in.State.Timeline != p.state.Timeline
-	if !works || justAdopted {
+	if !works || justAdopted || l.SendersUnknown {
 		return // The primary keeps its previous setting.
 	}
-	standbysMayConnect := len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < p.in.timers().StandbyConnect()
-	if g == nil && standbysMayConnect {
+	// Only a working primary can be given back to asynchronous replication. A failover must keep its proof.
+	if why := p.whyNotAuto(*rule, l); why != nil {
+		p.propose(cluster.Command{Kind: cluster.KindGuarantee, Cause: why})
 		return
 	}
+	standbysMayConnect := len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < p.in.timers().StandbyConnect()
 	chosen := p.chooseSyncStandbys(*rule, l)
+	if g == nil && (standbysMayConnect || !mayBegin(chosen, l)) {
+		return
+	}
 	replacesEnforced := !chosen.Is(g) && g.Enforced()
 	allStalled := len(l.Stalled) > 0 && len(l.Followers) == 0
 	switch {
@@ -49,10 +54,43 @@ func manageSyncStandbys(p *pass) {
 		} else if rule.OtherSite && !slices.ContainsFunc(chosen.Names, func(name string) bool { return p.state.OtherSite(name, primary.Name) }) {
 			c.Cause = &cause.Cause{Code: cause.NoRemoteStandby}
 		}
+		if g == nil && l.OwnSyncNames && c.Cause == nil {
+			c.Reason, c.Cause = "", &cause.Cause{Code: cause.ReplacesOwnSyncNames}
+		}
 		p.propose(c)
 	case !g.InForce && p.provenInEffect(g, l):
 		p.propose(cluster.Command{Kind: cluster.KindInForce})
 	}
+}
+
+// disconnected reports whether the standby b does not stream from the running primary, as far as its agent has last seen.
+func (p *pass) disconnected(b *cluster.Backend) bool {
+	switch l := p.agentReport(p.state.Backend(p.state.Primary)); {
+	case !l.ServerIs(cluster.ServerPrimary) || slices.Contains(l.Followers, b.Name):
+		return false
+	case l.SendersUnknown:
+		return !p.in.Known.Gone[b.Name].IsZero()
+	}
+	return true
+}
+
+// whyNotAuto returns the reason why failover.synchronous is auto and acts as off, or nil.
+func (p *pass) whyNotAuto(rule cluster.SyncRule, primary *cluster.Local) *cause.Cause {
+	switch {
+	case !rule.Auto:
+	case primary.OwnSyncNames:
+		return &cause.Cause{Code: cause.OwnSyncNames}
+	case !p.state.AutoSyncApplies():
+		return &cause.Cause{Code: cause.AutoSyncUnused}
+	}
+	return nil
+}
+
+// mayBegin reports whether pgproxy may take over synchronous_standby_names with its first choice. It never displaces a
+// receiver such as Barman's. With auto, the first commits must not have to wait for a backlog of WAL.
+func mayBegin(chosen *cluster.Chosen, primary *cluster.Local) bool {
+	caughtUp := slices.DeleteFunc(slices.Clone(chosen.Names), func(name string) bool { return !slices.Contains(primary.CaughtUp, name) })
+	return len(primary.SyncReceivers) == 0 && (!chosen.Rule.Auto || len(caughtUp) >= max(1, chosen.Num))
 }
 
 // provenInEffect reports whether the primary's agent has verified that commits wait for the standbys of g, and no impostor
@@ -160,14 +198,20 @@ func (p *pass) delayed(b *cluster.Backend) bool {
 
 // selectStandbys selects the synchronous standbys of a primary from the available standbys, which are given
 // in order of preference. A standby comes last if it has recovery_min_apply_delay set, or if its agent could
-// not take part in a failover.
+// not take part in a failover. Otherwise auto prefers the primary's site.
 func (p *pass) selectStandbys(rule cluster.SyncRule, primary string, available []string) *cluster.Chosen {
-	slices.SortStableFunc(available, func(a, b string) int { return p.delayedLast(p.state.Backend(a), p.state.Backend(b)) })
+	far := func(name string) bool { return rule.Auto && !p.state.SameSite(name, primary) }
+	slices.SortStableFunc(available, func(a, b string) int {
+		return cmp.Or(p.delayedLast(p.state.Backend(a), p.state.Backend(b)), prefer(far(a), far(b)))
+	})
 	if rule.OtherSite {
 		available = p.remoteFirst(rule, primary, available)
 	}
-	if rule.Method == cluster.SyncFirst && len(available) > rule.Standbys {
-		available = available[:rule.Standbys]
+	switch {
+	case rule.Method == cluster.SyncFirst:
+		available = available[:min(len(available), rule.Standbys)]
+	case rule.Auto: // One spare hides a bad standby. A failover would have to wait for each further one.
+		available = available[:min(len(available), rule.Standbys+1)]
 	}
 	available = p.fillForStrict(rule, available, func(name string) bool { return name == primary })
 	order := func(name string) int {

@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster/diagnosis"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // maxWait is the longest time that promote can be asked to wait for transactions.
@@ -240,7 +241,20 @@ func (s *Server) detach(ctx context.Context, r *request) error {
 	if !changed {
 		return r.out.endReached(o.IfNeeded, "%s is already detached", o.Node)
 	}
+	s.awaitHandOver(ctx, o.Node)
 	return r.out.end("%s is detached", o.Node)
+}
+
+// handOverWait limits awaitHandOver, which usually takes less than a second.
+const handOverWait = 3 * time.Second
+
+// awaitHandOver waits until a failover no longer needs a detached standby, whose server the operator may stop next.
+func (s *Server) awaitHandOver(ctx context.Context, standby string) {
+	for deadline := time.Now().Add(handOverWait); s.deps.Cluster.State().HandsOver(standby) && time.Now().Before(deadline); {
+		if !sleep.For(ctx, handOverWait/100) {
+			return
+		}
+	}
 }
 
 // cannotBePromoted reports whether the standby that the current failover or switchover is promoting is down,

@@ -18,7 +18,7 @@ func (d *Deps) Public() Deps {
 	p := Deps{
 		Member: d.Member, Managed: d.Managed, Patroni: d.Patroni, Cluster: &publicCluster{full: d}, Ready: d.Ready,
 		Name: d.Name, NoBackends: d.NoBackends, StandbyCluster: d.StandbyCluster, Retired: d.Retired, Timers: d.Timers,
-		Watchdog: d.Watchdog, LeaseEnd: d.LeaseEnd, Synchronous: d.Synchronous, Checks: d.Checks, RefusedClients: d.RefusedClients,
+		Watchdog: d.Watchdog, LeaseEnd: d.LeaseEnd, Synchronous: d.Synchronous, AutoSync: d.AutoSync, Checks: d.Checks, RefusedClients: d.RefusedClients,
 		Fault:        func() string { return public.Text(d.fault()) },
 		Observations: func() map[string]cluster.Observation { return public.Observations(d.Observations()) },
 		Reports: func(ctx context.Context) (map[string]cluster.Reported, error) {

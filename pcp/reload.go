@@ -121,7 +121,7 @@ const publishWait = 2 * time.Second
 func (s *Server) membersWithout(ctx context.Context, fingerprint string) (other []string, err error) {
 	reports, err := s.deps.reports(ctx)
 	for _, member := range slices.Sorted(maps.Keys(reports)) {
-		if member != s.deps.Member && reports[member].Config != fingerprint {
+		if member != s.deps.Member && reports[member].Config != s.deps.Cluster.State().FingerprintInEffect(fingerprint) {
 			other = append(other, member)
 		}
 	}

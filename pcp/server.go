@@ -125,6 +125,8 @@ type Deps struct {
 	// FenceError returns the reason why this member is failing to fence its partner, or "". It may be nil.
 	FenceError  func() string
 	Synchronous func() bool
+	// AutoSync reports whether failover.synchronous is auto, for which Synchronous returns false. It may be nil.
+	AutoSync func() bool
 
 	// Observations, Checks, Pools, Sessions and Kill cover only this member, not the whole cluster.
 	Observations func() map[string]cluster.Observation

@@ -108,6 +108,7 @@ func (d *Deps) snapshot(ctx context.Context) (diagnosis.Snapshot, WatchdogStatus
 		Now: now, Member: d.Member, State: d.withOutage(d.Cluster.State(), w.Broken != "", now), Observations: d.Observations(),
 		Reports: reports, NoReports: noReports != nil && len(w.Members) > 0, Network: w.networkReports(reports, d.Member, now),
 		NoBackends: d.HasNoBackends(), OnlyReads: d.ServesOnlyReads(), Synchronous: d.Synchronous != nil && d.Synchronous(),
+		AutoSync:   d.AutoSync != nil && d.AutoSync(),
 		PauseLimit: d.pauseLimit(), Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices, Broken: w.Broken, Healthy: w.Healthy,
 	}
 	s.Managed, s.Patroni = s.State.FailsOver(d.Managed), d.Patroni

@@ -85,7 +85,7 @@ func addInitFlags(flags *pflag.FlagSet, c *setup.Init) {
 	flags.StringVar(&c.Name, "name", "", "name of this host in the cluster; the default is the host name without its domain")
 	flags.StringSliceVar(&c.Allow, "allow", nil, "further network of later hosts, such as 10.78.0.0/24; can be repeated")
 	flags.StringSliceVar(&c.Clients, "clients", nil, "further network of clients, such as 10.2.0.0/16, or all (auth.networks); can be repeated")
-	flags.BoolVar(&c.Synchronous, "synchronous", false, "let commits wait for a standby, so that a failover loses none (failover.synchronous: on)")
+	flags.BoolVar(&c.Synchronous, "synchronous", false, "set failover.synchronous: on; the default, auto, also lets commits wait for a standby once one has joined")
 	flags.StringVar(&c.MonitorUser, "monitor-user", "pgproxy", "name of the new monitor role")
 	flags.StringVar(&c.ReplicationUser, "replication-user", "repl", "name of the new replication role")
 	c.Server.AddFlags(flags)

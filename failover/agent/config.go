@@ -136,9 +136,10 @@ type Bounds struct {
 	StartWait   time.Duration // failover.start_wait
 	RestartWait time.Duration // failover.restart_wait
 	SlotKeep    uint64        // failover.slot_keep in bytes; 0 means no limit
-	Synchronous bool          // failover.synchronous is not off
+	Synchronous bool          // failover.synchronous is on or strict
 	Lease       time.Duration // watchdog.lease; 0 means the default
 
+	AutoSynchronous    bool // failover.synchronous is auto
 	RestartAfterUpdate bool // failover.restart_after_update
 }
 

@@ -103,7 +103,7 @@ func (a *Agent) durabilityProblems(ctx context.Context, conn query.Conn, level *
 		}
 	}
 	var found []cluster.Problem
-	// If the operator manages synchronous_standby_names, a weak server-wide synchronous_commit may be
+	// Unless failover.synchronous is on or strict, a weak server-wide synchronous_commit may be
 	// deliberate, so that only selected transactions wait. Report it as ProblemDurability then, and not as
 	// the more severe ProblemGuaranteeVoid.
 	if !promised {

@@ -50,8 +50,10 @@ func (a *Agent) addKeepers() {
 		Backend: d.Backend, Managed: d.Managed, Timeout: a.cfg.Timeout,
 		Server: s, Conn: s.Conn, AutoConf: s.AutoConf, Log: a.log,
 		State: d.State, Changed: d.Changed, Nudge: d.Nudge, Observations: d.Observations,
-		Enabled: func() bool { return d.Bounds().Synchronous },
-		Local:   inspected, Agents: a.agentReports, Confirm: a.confirmSetting, ConnectTo: connectTo,
+		Enabled: func() bool {
+			return d.Bounds().Synchronous || d.Bounds().AutoSynchronous && d.State().AutoSyncApplies()
+		},
+		Local: inspected, Agents: a.agentReports, Confirm: a.confirmSetting, ConnectTo: connectTo,
 	})
 	a.stream = stream.New(stream.Deps{
 		Conn: s.Conn, DataDir: s.DataDir, Log: a.log, State: d.State, Observations: d.Observations, ConnectTo: connectTo,

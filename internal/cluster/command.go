@@ -293,7 +293,8 @@ func (c Command) For(s *State) Command {
 
 // stored returns either the text or the code with which s stores a cause.
 func (s *State) stored(c *cause.Cause) (string, *cause.Cause) {
-	codeTooNew := s.Format < Release120 && c.Is(cause.CertificateRejected) || s.Format < Release150 && c.Is(cause.OldDataGone)
+	codeTooNew := s.Format < Release120 && c.Is(cause.CertificateRejected) || s.Format < Release150 && c.Is(cause.OldDataGone) ||
+		s.Format < Release160 && c.Is(syncCauses...)
 	if s.Format < Release110 || c.Is(cause.Quoted) || codeTooNew {
 		return c.Sentence(), nil
 	}
@@ -306,7 +307,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindNetworks, c.Networks != nil:
+	case c.Kind >= KindNetworks, c.Networks != nil, c.Chosen != nil && c.Chosen.Rule.Auto, c.Cause.Is(syncCauses...):
 		return Release160
 	case c.Kind >= KindMaxLoss, c.MaxLoss != 0, c.Marks != nil && c.Marks.Commits != nil, c.Problem == ProblemCommitsKept, c.Problem == ProblemDamaged,
 		c.Cause.Is(cause.OldDataGone):

@@ -15,6 +15,8 @@ type SyncRule struct {
 	Standbys int        `json:"standbys"` // number of standbys that must confirm a commit
 	// OtherSite is true if failover.synchronous_site is other. It requires Release120.
 	OtherSite bool `json:"other_site,omitempty"`
+	// Auto is true if failover.synchronous is auto. It requires Release160.
+	Auto bool `json:"auto,omitempty"`
 }
 
 // Guarantee holds the synchronous standbys that pgproxy has chosen for the primary. It is immutable. To find
@@ -124,6 +126,17 @@ func (s *State) NotDown(standbys []string) (n int) {
 		}
 	}
 	return n
+}
+
+// HandsOver reports whether a standby may still be the only one with a commit, while pgproxy can move its synchronous
+// role to another standby.
+func (s *State) HandsOver(standby string) bool {
+	if s.Guarantee == nil || s.UpPrimary() == nil || !slices.Contains(s.Sync.Standbys, standby) {
+		return false
+	}
+	return slices.ContainsFunc(s.Backends, func(b Backend) bool {
+		return b.Name != standby && s.UpStandby(b.Name) != nil && b.Preference.MayBeSynchronous()
+	})
 }
 
 // Chosen is the leader's choice of synchronous standbys.

@@ -27,6 +27,10 @@ var unreleased = []string{
 	"cluster.Command networks,omitempty []netip.Prefix",
 	"cluster.Kind = networks",
 	"cluster.State networks,omitempty map[string][]netip.Prefix",
+	"cluster.SyncRule auto,omitempty bool",
+	"cause.Code = own_sync_names",
+	"cause.Code = replaces_own_sync_names",
+	"cause.Code = auto_sync_unused",
 }
 
 // TestReleasedLevelsAreFrozen compares the fields and values of State and Command with those of the releases. A member

@@ -432,6 +432,16 @@ type Local struct {
 	// stream from this primary and can therefore confirm commits.
 	Guaranteed uint64   `json:"guaranteed,omitempty"`
 	Followers  []string `json:"followers,omitempty"`
+	// SendersUnknown is true if the agent has not read the WAL senders of this primary, for example because it has just
+	// started. An empty Followers then means nothing.
+	SendersUnknown bool `json:"senders_unknown,omitempty"`
+	// CaughtUp lists the Followers that lack at most a moment of WAL. It is set only while there is no Guarantee.
+	CaughtUp []string `json:"caught_up,omitempty"`
+	// OwnSyncNames is true if the operator has set synchronous_standby_names on this primary, even if pgproxy's value
+	// overrides it. SyncReceivers has the application_names that this value lets confirm commits, and that belong to
+	// no backend.
+	OwnSyncNames  bool     `json:"own_sync_names,omitempty"`
+	SyncReceivers []string `json:"sync_receivers,omitempty"`
 	// Waiting is the ID of that choice once commits wait, even if no standby is connected. It is set only during
 	// State.StrictPending.
 	Waiting uint64 `json:"waiting,omitempty"`

@@ -169,6 +169,9 @@ func startTarget(ctx context.Context, o Options) (target, error) {
 	switch o.Target {
 	case Pgproxy:
 		options.Sections = fmt.Sprintf("pool: {mode: %s, size: %d}\n%s", o.Pool, o.PoolSize, o.Sections)
+		if o.Asynchronous {
+			options.Sections += "failover: {synchronous: off}\n"
+		}
 		return startPgproxy(ctx, o.Programs, options)
 	case Pgpool:
 		options.Binary = o.Programs.Proxy // needed to create the roles with setup-sql
@@ -199,7 +202,7 @@ func (r *run) run(ctx context.Context, dir string) (err error) {
 	if _, err := primary.QueryApp(ctx, "SET ROLE "+pgtest.AppUser+";"+schema); err != nil {
 		return err
 	}
-	if !r.o.Asynchronous {
+	if !r.o.Asynchronous && r.o.Target != Pgproxy { // pgproxy manages synchronous replication by default.
 		if err := r.synchronous(ctx); err != nil {
 			return err
 		}
@@ -271,21 +274,7 @@ func (r *run) synchronous(ctx context.Context) error {
 			}
 		}
 	}
-	if r.o.Target != Pgproxy {
-		return nil
-	}
-	// pgproxy promotes no standby until one is recorded as synchronous.
-	return await.Poll(ctx, "a synchronous standby is recorded", func(ctx context.Context) error {
-		leader := r.cluster.Leader(ctx)
-		if leader == nil {
-			return errors.New("there is no leader")
-		}
-		events, err := leader.PCP(ctx, "events")
-		if err == nil && !strings.Contains(events, "synchronous: first 1 of [h") {
-			err = fmt.Errorf("not among the events: %s", events)
-		}
-		return err
-	})
+	return nil
 }
 
 // disturb performs one failover or switchover, and waits until the cluster has settled and all clients are
@@ -399,7 +388,7 @@ func (r *run) lastErrors() string {
 
 // streaming returns an error if any other server is not streaming from primary.
 func streaming(ctx context.Context, c *rig.Cluster, primary *rig.Host) error {
-	names, err := primary.Query(ctx, "SELECT string_agg(DISTINCT application_name, ' ') FROM pg_stat_replication WHERE state = 'streaming'")
+	names, err := primary.Query(ctx, "SELECT string_agg(DISTINCT split_part(application_name, '_', 1), ' ') FROM pg_stat_replication WHERE state = 'streaming'")
 	if err != nil {
 		return err
 	}

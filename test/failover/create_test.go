@@ -15,7 +15,7 @@ import (
 func TestClusterIsFoundedAgain(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
-	in := startWithTimers(t.Context(), t, rig.Options{Servers: 2, OwnHostOnly: true, Watchdog: pairWatchdog, Sections: synchronousFailover("off")})
+	in := startWithTimers(t.Context(), t, rig.Options{Servers: 2, OwnHostOnly: true, Watchdog: pairWatchdog})
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
 	await.Until(p.t, "a table", func(ctx context.Context) error {
 		return p.exec(ctx, "CREATE TABLE IF NOT EXISTS taken (n int PRIMARY KEY)")

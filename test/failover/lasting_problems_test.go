@@ -102,7 +102,7 @@ func TestLastingProblems(t *testing.T) {
 		return n == "1"
 	})
 	sql("ALTER SYSTEM SET archive_command = 'sleep 600'", "SELECT pg_reload_conf()", "TRUNCATE report",
-		"SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name = 'h3'")
+		"SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE starts_with(application_name, 'h3')")
 	segment, err := h1.Query(ctx, "SELECT pg_walfile_name(pg_switch_wal())")
 	if err != nil {
 		t.Fatal(err)

@@ -37,7 +37,7 @@ func startLossTest(tt *testing.T, o rig.Options) *lossTest {
 	pgtest.Long(tt)
 	tt.Parallel()
 	o.Servers, o.Witness, o.Watchdog = 2, !o.Fence, pairWatchdog+o.Watchdog
-	o.Sections = fmt.Sprintf("failover: {max_loss: %v, start_wait: %v}\n", maxLoss, lossStartWait)
+	o.Sections = fmt.Sprintf("failover: {synchronous: off, max_loss: %v, start_wait: %v}\n", maxLoss, lossStartWait)
 	in := startWithTimers(tt.Context(), tt, o)
 	t := &lossTest{configTest: configTest{restartTest{tt, in}}, h1: in.Hosts[0], h2: in.Hosts[1]}
 	t.writer = t.startLedger()

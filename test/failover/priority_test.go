@@ -19,7 +19,7 @@ func TestExcludedStandbyHasMostWAL(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*startTimeout)
 	defer cancel()
-	in := start(ctx, t, rig.Options{})
+	in := start(ctx, t, rig.Options{Sections: synchronousFailover("off")})
 	h1, h2, h3 := in.Host("h1"), in.Host("h2"), in.Host("h3")
 	must := func(err error) {
 		t.Helper()

@@ -34,7 +34,7 @@ type commandTest struct {
 func TestRebuildCommand(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
-	in := start(t.Context(), t, rig.Options{Archive: true, Settings: map[string]string{"restore_command": gatedRestore}})
+	in := start(t.Context(), t, rig.Options{Sections: synchronousFailover("off"), Archive: true, Settings: map[string]string{"restore_command": gatedRestore}})
 	// The commands run on h2.
 	r := commandTest{restoreTest{t, in.Cluster, in.Host("h1"), in.Host("h2"), in.Host("h2")}, in.Host("h3")}
 	r.must(r.write("CREATE TABLE marks AS SELECT 'kept' AS mark"))

@@ -174,7 +174,7 @@ func TestReceiversOutside(t *testing.T) {
 			must(h.Net.CutFrom(other.Net, netlab.Both))
 		}
 	}
-	must(h.Exec(ctx, "CREATE TABLE lost (); SELECT pg_switch_wal()"))
+	must(h.Exec(ctx, "SET synchronous_commit = local; CREATE TABLE lost (); SELECT pg_switch_wal()"))
 	after := next(h.Name)
 	must(h.Net.Heal())
 	awaitProblems(ctx, t, after, true, "receiver_lost "+after.Name)

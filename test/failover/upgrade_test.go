@@ -21,7 +21,7 @@ import (
 
 // startRelease starts a cluster of a released commit, and installs the new program for the members' next start. It
 // also returns the released program.
-func startRelease(t *testing.T, commit string) (ctx context.Context, in *installation.Installation, old string) {
+func startRelease(t *testing.T, commit, sections string) (ctx context.Context, in *installation.Installation, old string) {
 	old, err := installation.BuildReleased(t.Context(), t.TempDir(), commit)
 	if err != nil {
 		t.Fatal(err)
@@ -31,7 +31,7 @@ func startRelease(t *testing.T, commit string) (ctx context.Context, in *install
 	next := programs.Proxy
 	programs.Proxy = old
 	defer func() { programs.Proxy = next }()
-	in = start(ctx, t, rig.Options{Servers: 3, Sections: synchronousFailover("on")})
+	in = start(ctx, t, rig.Options{Servers: 3, Sections: sections})
 	if err := in.Install(next); err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func startRelease(t *testing.T, commit string) (ctx context.Context, in *install
 // member's upgrade, and the test kills the primary between them.
 func TestUpgrade(t *testing.T) {
 	pgtest.Long(t)
-	ctx, in, old := startRelease(t, installation.LastRelease)
+	ctx, in, old := startRelease(t, installation.LastRelease, synchronousFailover("on"))
 	w := startWriter(ctx, t, in.Cluster)
 	for i, h := range in.Hosts {
 		replaceWithProblem(ctx, t, in, h, old, programs.Proxy)
@@ -60,6 +60,45 @@ func TestUpgrade(t *testing.T) {
 		return strings.Contains(out, "pgproxy config set 'auth.networks=")
 	})
 	w.AwaitWrite(time.Now())
+	w.Finish(0)
+}
+
+// TestUpgradeBecomesProtected upgrades a cluster of 1.5.0 with the default settings while a client writes. Replication
+// must stay asynchronous until the last member is upgraded, and must then become synchronous without an error or a long pause.
+func TestUpgradeBecomesProtected(t *testing.T) {
+	pgtest.Long(t)
+	ctx, in, _ := startRelease(t, "4f94e6fb", "")
+	c, h1, last := configTest{restartTest{t, in}}, in.Host("h1"), in.Host("h3")
+	for _, h := range []*rig.Host{h1, in.Host("h2")} {
+		replace(ctx, t, h, func() {})
+		await.Until(t, h.Name+" is replaced and sees a healthy cluster", h.Healthy)
+	}
+	c.run(h1, "vip move "+in.VIP+" h1 --if-needed", true)
+	await.Until(t, "h3 sees a healthy cluster", last.Healthy)
+	if names, err := h1.Query(ctx, "SHOW synchronous_standby_names"); names != "" || err != nil {
+		t.Fatalf("with a member of 1.5.0, synchronous_standby_names is %q (%v), want it empty", names, err)
+	}
+
+	w := startWriter(ctx, t, in.Cluster)
+	w.AwaitWrite(time.Now())
+	var began time.Time
+	replace(ctx, t, last, func() {
+		w.AwaitWrite(time.Now()) // The stop may cause an election, which is not in question.
+		began = time.Now()
+	})
+	c.await(h1, "events", "only the unique ones confirm commits")
+	c.await(h1, "status", "would lose no commit")
+	w.AwaitWrite(time.Now())
+	a, err := w.Account(ctx, h1.QueryApp, began)
+	c.must(err)
+	if len(a.Failed)+len(a.Unknown)+a.Sessions > 0 {
+		t.Errorf("the client has seen errors: %s", &a)
+	}
+	if limit := 2 * time.Second; a.Gap > limit {
+		late.Fatal(t, &late.Error{Bound: limit, Err: fmt.Errorf("commits have paused for %v", a.Gap)})
+	}
+	c.must(late.Within(ctx, startTimeout, in.AwaitReady))
+	failOver(ctx, t, in, w)
 	w.Finish(0)
 }
 
@@ -84,7 +123,7 @@ func failOver(ctx context.Context, t *testing.T, in *installation.Installation, 
 // it one host at a time.
 func TestUpgradeByStopAndStart(t *testing.T) {
 	pgtest.Long(t)
-	ctx, in, old := startRelease(t, "6cbb44bb")
+	ctx, in, old := startRelease(t, "6cbb44bb", synchronousFailover("on"))
 	c := configTest{restartTest{t, in}}
 	must := func(err error) {
 		t.Helper()
@@ -144,6 +183,7 @@ func TestUpgradeByStopAndStart(t *testing.T) {
 	}
 	c.run(h3, "config show", true, "17MB")
 	c.run(h3, "events", true, "format 13")
+	c.await(h3, "events", "format 14")
 	failOver(ctx, t, in, w)
 	c.expect("work_mem", "17MB")
 	w.Finish(0)

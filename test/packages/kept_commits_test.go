@@ -28,7 +28,7 @@ func TestKeptCommits(t *testing.T) {
 	if err := lab.Host("h1").Cut(); err != nil {
 		t.Fatal(err)
 	}
-	h1.run("pgproxy server psql -d app -c 'INSERT INTO orders VALUES (2)' -c 'SELECT pg_sleep(11)' -c 'INSERT INTO orders VALUES (3)'")
+	h1.run("pgproxy server psql -d app -c 'SET synchronous_commit = local' -c 'INSERT INTO orders VALUES (2)' -c 'SELECT pg_sleep(11)' -c 'INSERT INTO orders VALUES (3)'")
 	h2.awaitOutput("pgproxy status || true", "^primary h[23] ")
 	if err := lab.Host("h1").Heal(); err != nil {
 		t.Fatal(err)

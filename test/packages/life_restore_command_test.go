@@ -169,7 +169,7 @@ func TestSecondRecoveryByHand(t *testing.T) {
 	const again = `pgproxy server stop; find "$DATA" -mindepth 1 -delete; `
 	tomorrow := time.Now().AddDate(0, 0, 1).Format(time.DateTime) + "+00"
 	l.mustSay("h1", p.step(3, exampleTarget, tomorrow)+"! pgproxy server start", "recovery ended before configured recovery target")
-	l.sh("h1", again+p.step(3, exampleTarget, early)+p.step(4)+"pgproxy server psql -c ANALYZE")
+	l.sh("h1", again+p.step(3, exampleTarget, early)+p.step(4)+"pgproxy server psql -c 'SET synchronous_commit = local' -c ANALYZE")
 	l.mustSay("h1", again+p.step(3, exampleTarget, right)+p.step(4), "the last replayed commit was at")
 	if err := l.checkData("h1"); err != nil {
 		t.Fatal(err)

@@ -171,10 +171,11 @@ func (s *majorSite) primary() string {
 }
 
 // awaitStreaming waits until no operation is in progress, and all servers have s.version and all standbys stream.
+// Synchronous replication must be in effect again.
 func (s *majorSite) awaitStreaming() {
 	s.t.Helper()
 	s.hosts["h3"].wait("all standbys stream", "", fmt.Sprintf(`s=$(pgproxy status); echo "$s"
-		[ "$(echo "$s" | grep -c ' up  *standby .*streaming')" = %d ] && ! echo "$s" | grep 'in progress'`, len(s.servers)-1))
+		[ "$(echo "$s" | grep -c ' up  *standby .*streaming')" = %d ] && ! echo $s | grep -E 'in progress|not in effect|may be on no standby'`, len(s.servers)-1))
 	s.onServers(func(m *machine) {
 		if got := m.psql("SELECT current_setting('server_version_num')::int / 10000"); got != fmt.Sprintln(s.version) {
 			s.t.Errorf("a server has version %s, want %d", got, s.version)

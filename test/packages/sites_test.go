@@ -52,6 +52,7 @@ func TestSites(t *testing.T) {
 	h4.refuses(h1.invitation()+" --site west", "west has the virtual IP 10.2.0.100/24")
 	h4.run(withToken(setUp.step(3)))
 	h1.awaitOutput("pgproxy status", "loss of east .* cost the last commits")
+	h1.awaitOutput("echo $(pgproxy status)", "with failover.synchronous_site: other")
 	h1.run(setUp.step(4))
 	h1.awaitOutput("pgproxy status", "loss of east .* cost a command: pgproxy takeover")
 	t.Log(h1.wait("no problem remains", "", "pgproxy status && pgproxy watchdog"))

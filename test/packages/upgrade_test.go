@@ -66,6 +66,7 @@ func TestUpgradeCluster(t *testing.T) {
 		c.hosts[name].awaitHealthy("h1")
 		w.AwaitWrite(time.Now())
 	}
+	h1.awaitOutput("pgproxy status", "would lose no commit")
 	t.Logf("nobody could write for %v", w.stop())
 
 	if !testing.Short() {

@@ -36,12 +36,15 @@ type agent struct {
 	restart       cluster.RestartResult
 	examined      plan.Examined
 
-	frozen    time.Time      // since when every inspection has found the server frozen
-	tested    plan.TestWrite // the last test write for the synchronous configuration
-	inForce   uint64         // reported as cluster.Local.Guaranteed
-	followers []string
-	renamed   bool
-	ordered   string // the last value requested for synchronous_standby_names
+	frozen       time.Time      // since when every inspection has found the server frozen
+	tested       plan.TestWrite // the last test write for the synchronous configuration
+	inForce      uint64         // reported as cluster.Local.Guaranteed
+	followers    []string
+	renamed      bool
+	sendersKnown bool // the agent has read the WAL senders
+	caughtUp     []string
+	recentEnd    cluster.LSN // end of the WAL when it did
+	ordered      string      // the last value requested for synchronous_standby_names
 
 	watch plan.LogicalWatch
 	slots *cluster.LogicalReport
@@ -73,7 +76,7 @@ func (a *agent) start() {
 	a.inspect()
 	a.m.every(inspectEvery, a.inspect)
 	if a.m.sim.shape.rule != nil {
-		a.tested = plan.TestWrite{}
+		a.tested, a.followers, a.sendersKnown = plan.TestWrite{}, nil, false
 		a.m.every(guaranteeEvery, a.guarantee)
 	}
 	if a.watch, a.slots = (plan.LogicalWatch{}), nil; a.m.sim.consumer != nil {
@@ -194,6 +197,7 @@ func (a *agent) report() *cluster.Local {
 	}
 	if l.Server == cluster.ServerPrimary {
 		l.Guaranteed, l.Followers, l.Renamed = a.inForce, a.followers, a.renamed
+		l.CaughtUp, l.SendersUnknown = a.caughtUp, !a.sendersKnown
 	}
 	return &l
 }

@@ -21,6 +21,7 @@
 //	client.go       a client's writes through a member
 //	server.go       PostgreSQL: WAL, timelines, promotion, crashes, freezes
 //	stream.go       PostgreSQL's streaming and synchronous replication
+//	defaults.go     the promises of failover.synchronous: auto
 //	synchronous.go  synchronous replication managed by pgproxy
 //	consumer.go     the consumer of a logical slot, and the standbys that it waits for
 //	agent.go        a server's agent: its inspections and the duration of its steps

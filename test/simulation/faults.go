@@ -19,6 +19,11 @@ func (s *sim) planFaults() {
 		s.after(s.healed-time.Second, s.restoreDisk)
 		return
 	}
+	if s.shape.loneFault {
+		s.after(loneFaultAt, s.injectLoneFault)
+		s.after(s.healed, s.heal)
+		return
+	}
 	if s.shape.coldStart {
 		s.after(s.between(5*time.Second, 8*time.Second), s.coldStart)
 		s.after(s.healed+startWait, s.heal)

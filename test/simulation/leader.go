@@ -207,7 +207,7 @@ func (m *member) reconcile() {
 	l.reconciledAt = m.clock()
 	in := m.sim.mutant.input(m.input())
 	d := m.sim.mutant.decision(in, failover.Decide(in))
-	if m.sim.shape.sites != nil { // only these runs replace a synchronous standby whose member still reports
+	if m.sim.shape.sites != nil || m.sim.shape.defaults { // only these runs replace a synchronous standby whose member still reports
 		m.known = m.known.Decided(d, in.Now)
 	}
 	if l.why != d.Waiting && d.Waiting != "" {

@@ -20,7 +20,9 @@ const startWait = 10 * time.Second
 
 // limitLoss adjusts the shape of a run that has one of those bits.
 func (s *sim) limitLoss() {
-	s.shape.sync, s.shape.rule = "", nil
+	if s.shape.sync = ""; !s.shape.defaults {
+		s.shape.rule = nil
+	}
 	s.shape.maxLoss = s.between(8*time.Second, 12*time.Second).Round(time.Second)
 	s.shape.faults /= 2
 	s.healed += 25 * time.Second

@@ -316,6 +316,9 @@ func (s *sim) assertAdopted(prev, next *cluster.State, c *cluster.Command) {
 	lossy := slices.ContainsFunc(s.servers, splitBrain) || o != nil && o.Kind == cluster.Failover && o.Old != c.Backend && !s.synchronous() ||
 		o == nil && was != c.Backend && s.truth.meddled ||
 		s.shape.rule != nil && len(missing) > 0 && !slices.ContainsFunc(missing, func(id uint64) bool { return s.guaranteedAt(s.truth.acks[id].at) })
+	if s.shape.defaults && prev.Guarantee != nil && o != nil { // From its first choice on, auto gives up no commit at all.
+		lossy = false
+	}
 	if len(missing) > 0 && !lossy && !s.relistedAt(s.truth.acks[missing[0]].at) {
 		a := s.truth.acks[missing[0]]
 		s.fail("S5: %s is the primary on timeline %d without %d acknowledged writes, one of %v by %s on %s, timeline %d",

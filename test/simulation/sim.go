@@ -72,6 +72,8 @@ type shape struct {
 	maxLoss   time.Duration // failover.max_loss; 0 for no limit
 	coldStart bool          // the only fault is a power failure of all hosts
 	blocked   bool          // one host or all have a blockage
+	defaults  bool          // failover.synchronous is auto
+	loneFault bool          // the only fault is the loss or the restart of one host or member
 	version13 bool          // pg_rewind behaves like that of PostgreSQL 13
 }
 
@@ -90,6 +92,8 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	bounded, seed := seed&boundedSeeds != 0, seed&^boundedSeeds
 	coldStart, seed := seed&coldStartSeeds != 0, seed&^coldStartSeeds
 	blocked, seed := seed&blockedSeeds != 0, seed&^blockedSeeds
+	defaults, seed := seed&defaultSeeds != 0, seed&^defaultSeeds
+	loneFault, seed := seed&loneFaultSeeds != 0, seed&^loneFaultSeeds
 	s := &sim{seed: seed, mutant: m, rng: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), out: out}
 	if s.keys = defaultTimers(); drawn {
 		s.keys = drawTimers(seed)
@@ -97,6 +101,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	s.timers = timing.New(s.keys)
 	s.trace("timers: %+v", s.keys)
 	s.shape = s.drawShape()
+	s.shape.defaults, s.shape.loneFault = defaults, loneFault
 	s.shape.rule = s.drawRule()
 	s.shape.excludes, s.shape.restores, s.shape.updates, s.shape.version13 = excludes, restores, updates, version13
 	if s.shape.upgrades = upgrades; upgrades { // pgproxy upgrade refuses an operator's synchronous_standby_names
@@ -110,6 +115,9 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	hosts := 3
 	if sites {
 		hosts = s.drawSites()
+	}
+	if loneFault {
+		s.calmDown()
 	}
 	s.disks = newDisks(s)
 	s.links = newLinks(s)

@@ -90,6 +90,14 @@ func TestSchedules(t *testing.T) {
 			boundedSeeds+uint64(n)+*first, coldStartSeeds+uint64(n)+*first,
 			blockedSeeds+uint64(n)+*first, blockedSeeds+guaranteedSeeds+uint64(n)+*first)
 	}
+	for n := range count / 32 {
+		for _, kind := range []uint64{
+			0, excludingSeeds, restoreSeeds, consumerSeeds, upgradeSeeds, siteSeeds, timerSeeds, updateSeeds, blockedSeeds, coldStartSeeds,
+			loneFaultSeeds, loneFaultSeeds + siteSeeds,
+		} {
+			more = append(more, defaultSeeds+guaranteedSeeds+kind+uint64(n)+*first)
+		}
+	}
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
 			for failed.Load() < int64(*most) {

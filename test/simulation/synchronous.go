@@ -4,6 +4,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -20,6 +21,9 @@ func (s *sim) drawRule() *cluster.SyncRule {
 	}
 	s.shape.sync, s.shape.meddling = "", false
 	rule := &cluster.SyncRule{Strict: s.chance(0.3), Method: cluster.SyncFirst, Standbys: 1}
+	if s.shape.defaults {
+		return failover.Default().Rule()
+	}
 	if s.chance(0.4) {
 		rule.Method = cluster.SyncAny
 	}
@@ -123,7 +127,7 @@ func (v *server) cancelWaits() {
 // guarantee maintains synchronous_standby_names, which the real agent does concurrently with its steps.
 func (a *agent) guarantee() {
 	v, s := a.v, a.m.sim
-	a.inForce, a.followers, a.renamed = 0, nil, false
+	a.inForce, a.followers, a.caughtUp, a.renamed, a.sendersKnown = 0, nil, nil, false, false
 	if !v.up || v.starting || v.stopping || v.frozen {
 		return
 	}
@@ -150,6 +154,7 @@ func (a *agent) guarantee() {
 	a.inForce = step.InForce
 	if view.Primary {
 		a.followers, a.renamed = view.Followers(), view.Renamed()
+		a.caughtUp, a.sendersKnown, a.recentEnd = view.CaughtUp(a.recentEnd), true, v.end()
 	}
 	g := a.m.state.Guarantee
 	if s.mutant == shownIsInForce && g != nil && view.Primary && v.list == g.Setting() {
@@ -164,6 +169,12 @@ func (a *agent) guarantee() {
 		})
 	case step.Set != nil:
 		v.setNames(*step.Set)
+	case step.HandBack && v.list != "":
+		a.m.confirmed(func() {
+			if a.m.state.Guarantee == nil && v.up {
+				v.guard(func() { v.setNames("") })()
+			}
+		})
 	case step.Test && v.waiting:
 		v.append(s.record())
 		a.tested = plan.TestWrite{ID: g.ID, End: v.end()}

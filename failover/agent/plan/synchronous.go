@@ -12,9 +12,12 @@ type GuaranteeView struct {
 	Backend string
 	State   *cluster.State
 	Standby bool
-	Primary bool      // true if the server runs as the cluster's primary, on the cluster's timeline
-	Setting string    // current value of synchronous_standby_names
-	Own     bool      // true if pgproxy has set synchronous_standby_names
+	Primary bool   // true if the server runs as the cluster's primary, on the cluster's timeline
+	Setting string // current value of synchronous_standby_names
+	Own     bool   // true if pgproxy has set synchronous_standby_names
+	Loaded  string // when the server last loaded its configuration
+	// Beneath is the operator's value outside postgresql.auto.conf, which applies as soon as that file has none.
+	Beneath string
 	Senders []Sender  // WAL senders of a primary
 	Tested  TestWrite // the agent's last test commit that was seen waiting for a standby
 }
@@ -82,25 +85,26 @@ type GuaranteeStep struct {
 // While the cluster has a Guarantee and a primary, the agent fills in an empty setting on a standby, so that
 // the checkpointer's flag is already set at a promotion. The agent also overwrites a value that a standby got
 // with a base backup. That marks the value as pgproxy's own, to be reset when pgproxy stops managing the
-// setting.
+// setting. With auto, the agent leaves an operator's value alone on every server.
 func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	g := v.State.Guarantee
-	hasOwnSetting := v.Setting != "" && v.Own
+	yields := g != nil && g.Rule.Auto && v.OperatorNames() != ""
+	hasOwnSetting := v.Setting != "" && (v.Own || yields)
 	otherIsPrimary := v.State.Primary != "" && v.State.Primary != v.Backend
 	switch {
 	case v.State.Backend(v.Backend) == nil:
 		// This member has not received the cluster state from a leader yet.
 		return GuaranteeStep{}
 	case g == nil:
-		return GuaranteeStep{HandBack: v.Own}
+		return GuaranteeStep{HandBack: v.Own || v.Generated(v.Setting) && v.Setting != v.Beneath}
 	case v.State.Operation.BarrierBegun():
 		// A failover or switchover is replacing the primary. Leave synchronous_standby_names to the
 		// promotion, which sets it.
 		return GuaranteeStep{}
 	case v.Standby && otherIsPrimary && !hasOwnSetting:
-		names := cluster.SyncNames{Method: cluster.SyncFirst, Num: 1, Names: []string{v.State.Primary}}.String()
+		names := cluster.SyncNames{Method: cluster.SyncFirst, Num: 1, Names: []string{g.StandbyName(v.State.Primary)}}.String()
 		return GuaranteeStep{Set: &names}
-	case !v.Primary:
+	case !v.Primary || yields: // The leader ends the Guarantee of a primary that yields.
 		return GuaranteeStep{}
 	}
 	want := g.Setting()
@@ -198,6 +202,12 @@ func (v GuaranteeView) Followers() []string {
 		}
 	}
 	return all
+}
+
+// CaughtUp returns the Followers that have flushed the WAL up to the given position.
+func (v GuaranteeView) CaughtUp(to cluster.LSN) []string {
+	v.Senders = slices.DeleteFunc(slices.Clone(v.Senders), func(s Sender) bool { return s.Flush < to })
+	return v.Followers()
 }
 
 // StalledStandbys returns the backends that are connected but have stopped confirming WAL.

@@ -151,6 +151,10 @@ const (
 	FetchingForMatch Code = "fetching_for_match"
 	FetchingForSite  Code = "fetching_for_site"
 	NoRemoteStandby  Code = "no_remote_standby"
+	// These three codes require cluster.Release160.
+	OwnSyncNames         Code = "own_sync_names"
+	ReplacesOwnSyncNames Code = "replaces_own_sync_names"
+	AutoSyncUnused       Code = "auto_sync_unused"
 )
 
 // These codes require format level 11.

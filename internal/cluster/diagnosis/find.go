@@ -28,7 +28,8 @@ type Snapshot struct {
 	Managed     bool // pgproxy performs the failovers
 	Patroni     bool // Patroni performs them
 	OnlyReads   bool // the cluster is a standby cluster, and a standby is up
-	Synchronous bool // the member's configuration enables failover.synchronous
+	Synchronous bool // failover.synchronous is on or strict in the member's configuration
+	AutoSync    bool // it is auto
 
 	PauseLimit time.Duration // the longest expected pause with which a planned change proceeds
 

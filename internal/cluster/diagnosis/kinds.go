@@ -153,7 +153,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name:    "unprotected",
-		Meaning: "`failover.synchronous` is `on`, but no standby has all commits. Automatic failover is impossible meanwhile.",
+		Meaning: "`failover.synchronous` is `auto` or `on`, but no standby has all commits. Automatic failover is impossible meanwhile.",
 		Remedy:  "Bring a standby back, or wait until it has caught up.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "No synchronous standby protects the writes on $backend"},
 	},
@@ -214,7 +214,7 @@ var Kinds = []Kind{
 	{
 		Name:    "synchronous_not_in_effect",
 		Meaning: "This member's file enables `failover.synchronous`, but the cluster does not use it yet.",
-		Remedy:  "Make sure that all members are running and have the same setting.",
+		Remedy:  "Follow the advice in `pgproxy status`. All members need the same setting, and `auto` needs a standby that has caught up.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "failover.synchronous is configured but not in effect on $backend"},
 	},
 	{

@@ -301,14 +301,35 @@ func describeNeeds(all []cluster.HostNeed) string {
 // standbys.
 func synchronous(s *Snapshot) []Finding {
 	b := s.State.Backend(s.State.Primary)
-	if b == nil || s.State.Guarantee != nil || !s.Synchronous {
+	if b == nil || s.State.Guarantee != nil {
+		return nil
+	}
+	l := s.Reports[b.Agent].Local
+	if !s.Synchronous && !s.autoSyncDue(l) {
 		return nil
 	}
 	why := "the members' configuration files differ, or the agent cannot query the primary"
-	if s.Reports[b.Agent].Local == nil {
+	switch {
+	case l == nil:
 		why = "the agent of the primary does not report"
+	case len(l.SyncReceivers) > 0:
+		why = "the primary's own synchronous_standby_names lists a receiver that is not in backends, which pgproxy would drop; " +
+			"remove that setting, or set failover.synchronous to auto to keep it"
+	case !s.Synchronous && len(l.CaughtUp) == 0:
+		why = "no standby has caught up yet"
 	}
 	f := found(Finding{Kind: "synchronous_not_in_effect", Backend: b.Name, Since: b.Since}, why)
 	f.Public = f.Text
 	return []Finding{f}
+}
+
+// autoSyncDue reports whether failover.synchronous is auto, and a standby is up that it would use. primary may be nil.
+func (s *Snapshot) autoSyncDue(primary *cluster.Local) bool {
+	if !s.AutoSync || primary == nil || primary.OwnSyncNames || !s.State.AutoSyncApplies() {
+		return false
+	}
+	return slices.ContainsFunc(s.State.Backends, func(b cluster.Backend) bool {
+		l := s.Reports.RunningStandby(s.State, b.Name)
+		return l != nil && b.Status == cluster.StatusUp && b.Preference.MayBeSynchronous() && !(l.Delayed && primary.RemoteApply)
+	})
 }

@@ -21,7 +21,7 @@ func commitsWouldWait(s *Snapshot) []Finding {
 		b := s.State.Backend(name)
 		// A detached standby can still stream, and the connection of a lost one outlasts it.
 		return b == nil || b.Status != cluster.StatusUp && s.Now.Sub(b.Since) >= strictGrace &&
-			(b.Status == cluster.StatusDown || !slices.Contains(s.agent(primary).Followers, name))
+			(b.Status == cluster.StatusDown || !s.agent(primary).SendersUnknown && !slices.Contains(s.agent(primary).Followers, name))
 	})
 	if len(usable) >= g.Num {
 		return nil

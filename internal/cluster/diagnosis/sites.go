@@ -87,7 +87,11 @@ func (s *Snapshot) lossOf(site string) (Cost, string) {
 		if action != "" || state.Guarantee != nil || state.Sync.Method != cluster.SyncNone { // A failover gives up no synchronous commit.
 			text += " and a command"
 		}
-		return CostCommits, text + ", because commits do not wait for a standby at another site"
+		text += ", because commits do not wait for a standby at another site"
+		if g := state.Guarantee; g != nil && !g.Rule.OtherSite {
+			text += "; with failover.synchronous_site: other they would"
+		}
+		return CostCommits, text
 	case action != "":
 		return CostCommand, "a command: " + action
 	case hasPrimary:

@@ -63,6 +63,10 @@ func TestSites(t *testing.T) {
 		}},
 		{name: "the neighbor confirms", witness: "x", costs: "commits nothing nothing", problems: "site_unprotected", text: "commits and a command", change: func(s *Snapshot) { confirmedBy(s, "h2") }},
 		{name: "the neighbor may confirm", witness: "x", costs: "commits nothing nothing", change: func(s *Snapshot) { confirmedBy(s, "h2", "h3") }},
+		{name: "any site may confirm", witness: "x", costs: "commits nothing nothing", text: "failover.synchronous_site: other", change: func(s *Snapshot) {
+			confirmedBy(s, "h2", "h3")
+			s.State.Guarantee.Rule.OtherSite = false
+		}},
 		{name: "no standby confirms", witness: "x", costs: "commits nothing nothing", change: func(s *Snapshot) { confirmedBy(s) }},
 		{name: "catching up", witness: "x", costs: "commits nothing nothing", change: func(s *Snapshot) { s.State.Guarantee.Suspended = s.Now }},
 		{name: "strict", witness: "x", costs: "command command nothing", text: "strict would", change: func(s *Snapshot) { s.State.Guarantee.Rule.Strict = true }},

@@ -82,6 +82,7 @@ type Preview struct {
 	OSUser          string   `json:"os_user,omitempty"`          // operating system user that Member runs as
 	TwoHosts        string   `json:"two_hosts,omitempty"`        // value of watchdog.two_hosts
 	Strict          bool     `json:"strict,omitempty"`           // failover.synchronous is strict
+	AnySite         bool     `json:"any_site,omitempty"`         // commits may wait for a standby, but need none at another site
 	HBABlock        bool     `json:"hba_block,omitempty"`        // the primary's pg_hba.conf has pgproxy's block
 	BlockNeedsTLS   bool     `json:"block_needs_tls,omitempty"`  // that block has hostssl lines
 	ServerTLS       bool     `json:"server_tls,omitempty"`       // Member's server has ssl = on

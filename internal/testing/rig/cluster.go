@@ -48,7 +48,7 @@ type Options struct {
 	Dir    string
 	Data   string // like Dir, but for the members' data_dir; default Dir
 	Binary string // path of the pgproxy binary, which is copied into Dir
-	PCP    string // path of pgproxy-pcp, which Report runs; optional
+	PCP    string // path of pgproxy-pcp; without it, commands run with Binary
 
 	Postgres string // PostgreSQL's bin directory; default that of pgserver.FindBinaries
 
@@ -334,7 +334,19 @@ func (c *Cluster) Start(ctx context.Context) error {
 			return err
 		}
 	}
-	return c.AwaitReady(ctx)
+	if err := c.AwaitReady(ctx); err != nil {
+		return err
+	}
+	return c.awaitUniqueNames(ctx)
+}
+
+// awaitUniqueNames waits until the standbys have reconnected under the names that synchronous replication gives them.
+func (c *Cluster) awaitUniqueNames(ctx context.Context) error {
+	const renaming = `SELECT names ~ '_[0-9a-f]{8}"' AND names ~ '"h[0-9]+"' FROM current_setting('synchronous_standby_names') names`
+	return await.Poll(ctx, "the standbys have their unique names", func(ctx context.Context) error {
+		value, err := c.Hosts[0].Query(ctx, renaming)
+		return cmp.Or(err, await.Equal(value, "f"))
+	})
 }
 
 // StartServers starts the server on h1 as the primary, and the others as its standbys.
@@ -400,11 +412,13 @@ func (c *Cluster) awaitStreaming(ctx context.Context, primary *Host) error {
 }
 
 // AwaitReady waits until a member responds on the virtual IP and reports that every server is up and every
-// standby is streaming.
+// standby is streaming. Synchronous replication must be in effect, unless it is off.
 func (c *Cluster) AwaitReady(ctx context.Context) error {
 	return await.Poll(ctx, "the cluster is ready", func(ctx context.Context) error {
-		_, err := c.replicating(ctx)
-		return err
+		if _, err := c.replicating(ctx); err != nil {
+			return err
+		}
+		return c.protected(ctx)
 	})
 }
 

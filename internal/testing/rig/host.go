@@ -145,7 +145,7 @@ func tail(path string, lines int) string {
 
 // PCP runs pgproxy-pcp against the host's member and returns its combined output.
 func (h *Host) PCP(ctx context.Context, args ...string) (string, error) {
-	cmd := h.Net.Command(ctx, h.c.o.PCP, append([]string{"--socket", h.pcpSocket()}, args...)...)
+	cmd := h.Net.Command(ctx, cmp.Or(h.c.o.PCP, h.c.binary()), append([]string{"--socket", h.pcpSocket()}, args...)...)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return string(out), fmt.Errorf("run pgproxy-pcp %s on %s: %w: %s", strings.Join(args, " "), h.Name, err, out)

@@ -2,6 +2,7 @@ package rig
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -31,13 +32,33 @@ func (h *Host) Shows(ctx context.Context, kind, about string) error {
 	return s.Shows(kind, about)
 }
 
-// ShowsPrimary returns nil if the holder of the virtual IP reports that all other servers stream from the given host.
+// ShowsPrimary returns nil if the holder of the virtual IP reports that all other servers stream from the given host,
+// and that synchronous replication is in effect, unless it is off.
 func (c *Cluster) ShowsPrimary(ctx context.Context, want *Host) error {
 	primary, err := c.replicating(ctx)
 	if err == nil && !strings.HasPrefix(primary.Address, want.IP+":") {
 		err = fmt.Errorf("the holder shows %s as the primary, want %s", primary.Address, want.IP)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return c.protected(ctx)
+}
+
+// protected returns an error while a failover would have to wait for synchronous replication to take effect. It accepts
+// a status that it cannot read, such as that of an early release.
+func (c *Cluster) protected(ctx context.Context) error {
+	holders, err := c.Holders()
+	if err != nil || len(holders) == 0 {
+		return errors.Join(errors.New("no host has the virtual IP"), err)
+	}
+	s, _ := holders[0].Status(ctx)
+	for _, f := range s.Trouble {
+		if len(s.Nodes) > 1 && (f.Kind == "unprotected" || f.Kind == "synchronous_not_in_effect") {
+			return fmt.Errorf("there is the problem %+v", f)
+		}
+	}
+	return nil
 }
 
 func (c *Cluster) replicating(ctx context.Context) (clusterstatus.Node, error) {

@@ -66,7 +66,7 @@ func run(ctx context.Context) error {
 	flag.BoolVar(&o.rig.Witness, "witness", false, "add a witness, which is a member without PostgreSQL")
 	flag.StringVar(&o.rig.LogLevel, "log", "info", "value of log.level for the members")
 	flag.StringVar(&o.rig.Sections, "config", "", "additional YAML for each member's pgproxy.yaml")
-	flag.BoolVar(&o.synchronous, "synchronous", false, "enable failover.synchronous and run its scenarios, which must lose no acknowledged row")
+	flag.BoolVar(&o.synchronous, "synchronous", false, "set failover.synchronous to on instead of the default, and run the scenarios for that value")
 	flag.IntVar(&o.clients, "clients", 0, "number of additional clients that each write one row per second")
 	flag.Parse()
 	if busy.scale < 1 || busy.rate < 0 || busy.warmUp <= 0 {

@@ -157,7 +157,12 @@ func (c *Chaos) prepareReplication(ctx context.Context, cluster *rig.Cluster) er
 		if err == nil && !strings.Contains(text, "synchronous: any 1 of ") {
 			err = errors.New("no event says so")
 		}
-		return err
+		if err != nil || c.Synchronous {
+			return err
+		}
+		// The default first has to give way to the operator's list.
+		listed, err := cluster.Hosts[0].Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum' AND flush_lsn IS NOT NULL")
+		return errors.Join(err, await.Equal(listed, "2"))
 	}, await.Limit(waitTimeout))
 }
 

@@ -46,6 +46,7 @@ func PartialOptions(synchronous bool) rig.Options {
 		"wal_recycle":     "off",                    // a recycled segment would hide a full disk
 		"log_line_prefix": "%m [%p] %q%h %u@%d %a ", // rejectedLogins reads the client's address
 	}}
+	o.Sections = "failover: {synchronous: off}\n"
 	if synchronous {
 		o.Sections = "failover: {synchronous: on}\n"
 	}

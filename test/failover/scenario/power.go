@@ -26,7 +26,9 @@ func cutPower(ctx context.Context, r *Run) error {
 	// This writer connects directly to PostgreSQL, because pgproxy stops forwarding writes when its lease
 	// expires.
 	direct := NewWriter(r.Writer.Name()+"-direct", pace, func() *pgx.ConnConfig {
-		return r.ClientConfig(r.Primary.IP, rig.ServerPort, connectTimeout)
+		cfg := r.ClientConfig(r.Primary.IP, rig.ServerPort, connectTimeout)
+		cfg.RuntimeParams["synchronous_commit"] = "local" // so that only the primary has its last rows
+		return cfg
 	})
 	r.start(direct)
 	if err := direct.AwaitAcked(ctx, time.Time{}, 1); err != nil {

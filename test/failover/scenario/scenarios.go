@@ -19,20 +19,20 @@ import (
 // lostHostCosts is the longest time beyond failover.tolerance for which a lost host should interrupt writes.
 const lostHostCosts = 3 * time.Second
 
-// All returns the scenarios for asynchronous replication, in the recommended order.
+// All returns the scenarios for the default settings, in the recommended order. None may lose an acknowledged row.
 func All() []Scenario {
-	return []Scenario{
+	all := []Scenario{
 		{
 			Name: "kill-primary", What: "The primary's postmaster is killed",
 			Break: killPrimary, Bar: time.Second,
 		},
 		{
 			Name: "kill-leader", What: "The pgproxy that is the leader and holds the virtual IP is killed",
-			Arrange: placeVIPOnLeader, Arranged: (*Run).leaderAndHolder, Break: killLeader, Mend: restartMembers, Lossless: true, Bar: 1500 * time.Millisecond,
+			Arrange: placeVIPOnLeader, Arranged: (*Run).leaderAndHolder, Break: killLeader, Mend: restartMembers, Bar: 1500 * time.Millisecond,
 		},
 		{
 			Name: "freeze-leader", Rare: true, What: "The pgproxy that is the leader and holds the virtual IP is frozen (SIGSTOP)",
-			Arrange: placeVIPOnLeader, Arranged: (*Run).leaderAndHolder, Break: freezeLeader, Mend: thawLeader, Lossless: true, Bar: site.DefaultTolerance + lostHostCosts + statementTimeout,
+			Arrange: placeVIPOnLeader, Arranged: (*Run).leaderAndHolder, Break: freezeLeader, Mend: thawLeader, Bar: site.DefaultTolerance + lostHostCosts + statementTimeout,
 			// The frozen member's kernel still acknowledges the client's packets, so only the client's own
 			// timeout makes it reconnect.
 			GiveUp: 2 * time.Second,
@@ -47,7 +47,7 @@ func All() []Scenario {
 		},
 		{
 			Name: "overload", Rare: true, What: "The primary is overloaded with four busy sessions per CPU",
-			Break: overload, Lossless: true, GiveUp: waitTimeout,
+			Break: overload, GiveUp: waitTimeout,
 		},
 		{
 			Name: "freeze-postmaster", Rare: true, What: "Only the primary's postmaster is frozen (SIGSTOP)",
@@ -55,15 +55,15 @@ func All() []Scenario {
 		},
 		{
 			Name: "kill-standby", What: "A standby's postmaster is killed",
-			Break: killStandby, Seamless: true, Lossless: true,
+			Break: killStandby, Seamless: true,
 		},
 		{
 			Name: "change-leader", What: "The leader is killed while another pgproxy holds the virtual IP",
-			Arrange: placeVIPOnFollower, Arranged: (*Run).holderFollows, Break: changeLeader, Mend: restartMembers, Seamless: true, Lossless: true,
+			Arrange: placeVIPOnFollower, Arranged: (*Run).holderFollows, Break: changeLeader, Mend: restartMembers, Seamless: true,
 		},
 		{
 			Name: "promote", What: "An operator performs a switchover with `pgproxy promote`",
-			Break: switchover, Seamless: true, Lossless: true, Bar: 2 * time.Second,
+			Break: switchover, Seamless: true, Bar: 2 * time.Second,
 		},
 		{
 			Name: "kill-twice", Rare: true, What: "The primary is killed, and the new primary is killed just after the failover",
@@ -71,19 +71,19 @@ func All() []Scenario {
 		},
 		{
 			Name: "stop-cleanly", What: "An operator restarts the primary with `pg_ctl`",
-			Break: restartCleanly, Lossless: true,
+			Break: restartCleanly,
 		},
 		{
 			Name: "cut-pair", Rare: true, What: "The link fails between the primary's host and the host with the leader and the virtual IP",
-			Arrange: holderApart, Arranged: (*Run).primaryAlone, Break: cutPair, Mend: healPair, Lossless: true, Bar: site.DefaultTolerance + lostHostCosts,
+			Arrange: holderApart, Arranged: (*Run).primaryAlone, Break: cutPair, Mend: healPair, Bar: site.DefaultTolerance + lostHostCosts,
 		},
 		{
 			Name: "cut-power", What: "All hosts lose power, and the primary's host restarts last",
-			Arrange: allOnOne, Break: cutPower, Lossless: true,
+			Arrange: allOnOne, Break: cutPower,
 		},
 		{
 			Name: "pause-leader", Rare: true, What: "The leader is frozen for at least 5 s under load, and a new leader performs a switchover",
-			Arrange: leaderApart, Arranged: (*Run).leaderAlone, Break: pauseLeader, Lossless: true, Servers: 3,
+			Arrange: leaderApart, Arranged: (*Run).leaderAlone, Break: pauseLeader, Servers: 3,
 		},
 		{
 			Name: "pause-host", Rare: true, What: "The host with the leader and the primary is frozen under load until the failover",
@@ -91,15 +91,15 @@ func All() []Scenario {
 		},
 		{
 			Name: "recover-deleted", What: "A standby's data directory is deleted and rebuilt with `pgproxy recover`",
-			Break: recoverDeleted, Seamless: true, Lossless: true,
+			Break: recoverDeleted, Seamless: true,
 		},
 		{
 			Name: "recover-tablespace", Rare: true, What: "A standby's data directory and tablespace are deleted and rebuilt with `pgproxy recover`",
-			Rig: func(o *rig.Options) { o.Space, o.Outside = true, true }, Break: recoverTablespace, Seamless: true, Lossless: true,
+			Rig: func(o *rig.Options) { o.Space, o.Outside = true, true }, Break: recoverTablespace, Seamless: true,
 		},
 		{
 			Name: "recover-interrupted", Rare: true, What: "A standby's pgproxy is killed in the middle of rebuilding that standby",
-			Break: recoverInterrupted, Mend: restartMembers, Lossless: true,
+			Break: recoverInterrupted, Mend: restartMembers,
 		},
 		{
 			Name: "forgetful-member", Rare: true, What: "The primary is killed after a member has lost its `data_dir` and rejoined",
@@ -110,6 +110,10 @@ func All() []Scenario {
 			Arrange: allOnOne, Break: fence, Mend: healHost,
 		},
 	}
+	for i := range all {
+		all[i].Lossless = true
+	}
+	return all
 }
 
 // Find returns the scenario with the given name.
@@ -253,7 +257,7 @@ func (r *Run) startLocalWriter() *ledger.Writer {
 func healHost(ctx context.Context, r *Run) error {
 	if r.Primary.ServerRuns() {
 		// The insert fails if the server has already been fenced.
-		const own = `INSERT INTO rows (writer, id) SELECT 'nobody''s', 1 WHERE NOT pg_is_in_recovery()`
+		const own = `SET synchronous_commit = local; INSERT INTO rows (writer, id) SELECT 'nobody''s', 1 WHERE NOT pg_is_in_recovery()`
 		asking, cancel := context.WithTimeout(ctx, 5*time.Second)
 		_, err := r.Primary.QueryApp(asking, own)
 		cancel()

@@ -103,9 +103,6 @@ func SiteOptions(s site.Site) rig.Options {
 		o.Watchdog = "two_hosts: primary_continues\n" // as init writes it; it applies while the cluster passes through two members
 	}
 	mode := s[site.Synchronous]
-	if mode == "any" {
-		mode = "on, synchronous_method: any"
-	}
 	if s.HasSites() && mode != "off" {
 		mode += ", synchronous_site: other"
 	}

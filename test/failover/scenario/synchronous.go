@@ -12,7 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// Synchronous returns the scenarios for a cluster with failover.synchronous enabled. None of them may lose an
+// Synchronous returns the scenarios for a cluster with failover.synchronous: on. None of them may lose an
 // acknowledged row.
 func Synchronous() []Scenario {
 	all := []Scenario{

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -77,6 +78,11 @@ func (m *member) comparedKeys() cluster.Values {
 	}
 	c := m.running().compared
 	all := cluster.Values(c.plain).With(nil)
+	if m.main.watchdog.State().Format < cluster.Release160 { // A member of 1.5.0 omits these values, which are its defaults.
+		maps.DeleteFunc(all, func(key, value string) bool {
+			return key == "failover.synchronous" && value == "off" || key == "failover.synchronous_method" && value == "first"
+		})
+	}
 	for key, text := range c.texts {
 		all[key] = m.digest(text)
 	}

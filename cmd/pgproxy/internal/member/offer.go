@@ -48,7 +48,7 @@ func (m *member) offer(ctx context.Context, h invite.Host, o *invite.Offer) erro
 		return err
 	}
 	var err error
-	if m.running().Failover.Rule() != nil {
+	if m.running().Failover.Synchronous.Required() || m.main.watchdog.State().Guarantee != nil {
 		o.Needs.SyncNames = "" // pgproxy manages that setting.
 	}
 	if o.Postgres, err = m.primaryConfiguration(ctx, o.Primary); err != nil {
@@ -80,6 +80,7 @@ func describeRules(f invite.File, p *invite.Preview) {
 func (m *member) offerPlace(p *invite.Preview) {
 	c := m.running()
 	p.MemberAddresses, p.TwoHosts, p.Strict = c.Member().Addresses(), m.cfg.Watchdog.TwoHosts, c.Failover.Synchronous == "strict"
+	p.AnySite = c.Failover.ConfirmsAtAnySite()
 	if account, err := user.Current(); err == nil {
 		p.OSUser = account.Username
 	}

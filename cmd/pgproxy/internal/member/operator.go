@@ -96,7 +96,9 @@ func (s *stack) operatorDeps() pcp.Deps {
 		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin, NewJoinToken: s.watchdog.NewToken,
 		TakeoverIgnoringStopped: s.watchdog.TakeoverIgnoringStopped,
 
-		Outcome: s.outcome, Fault: s.fault, FenceError: s.watchdog.FenceError, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
+		Outcome: s.outcome, Fault: s.fault, FenceError: s.watchdog.FenceError,
+		Synchronous:  func() bool { return s.running.Load().Failover.Synchronous.Required() },
+		AutoSync:     func() bool { return s.running.Load().Failover.AutoSynchronous() },
 		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing, Lagging: s.lagging.confirmed,
 		RefusedClients: s.upstream.RefusedClients,
 		Pools:          s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,

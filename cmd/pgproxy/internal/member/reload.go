@@ -85,13 +85,9 @@ func (f *activeConfig) setBackends(backends []proxy.BackendConfig) {
 			Preference: b.Preference(),
 		})
 	}
-	// Omit Preference, Storage and OtherSite if they are unset, so that the fingerprint matches that of members of
-	// release 1.5.0.
+	// Omit Preference and Storage if they are unset, so that the fingerprint matches that of members of release 1.5.0.
 	text := strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), fmt.Sprintf(" Preference:%+v", cluster.Preference{}), "")
-	f.fingerprint = strings.ReplaceAll(text, " Storage:}", "}")
-	if rule := f.Failover.Rule(); rule != nil {
-		f.fingerprint += strings.Replace(fmt.Sprintf(" %+v", *rule), " OtherSite:false", "", 1)
-	}
+	f.fingerprint = strings.ReplaceAll(text, " Storage:}", "}") + f.Failover.Rule().Fingerprint()
 }
 
 // digestFiles hashes the files that every reload rereads, even if their paths are unchanged. It skips
@@ -209,8 +205,8 @@ func (f *activeConfig) failover() failover.Settings {
 func (f *activeConfig) agent() agent.Bounds {
 	return agent.Bounds{
 		FenceAfter: f.Failover.FenceAfter, StartWait: f.Failover.StartWait, RestartWait: f.Failover.RestartWait,
-		SlotKeep: uint64(f.Failover.SlotKeep), Synchronous: f.Failover.Rule() != nil, Lease: f.Timers().Lease(),
-		RestartAfterUpdate: f.Failover.RestartAfterUpdate,
+		SlotKeep: uint64(f.Failover.SlotKeep), Synchronous: f.Failover.Synchronous.Required(), Lease: f.Timers().Lease(),
+		AutoSynchronous: f.Failover.AutoSynchronous(), RestartAfterUpdate: f.Failover.RestartAfterUpdate,
 	}
 }
 
@@ -427,6 +423,9 @@ func (m *member) runningConfig() pcp.Running {
 	r.Notices, r.Notes = append(m.main.notices(), m.main.watchdog.SlowDevices()...), m.main.lossNotes()
 	for _, f := range diagnosis.OpenAccess(m.sharedDocument(), m.openKeys()) {
 		r.Notes = append(r.Notes, f.Text)
+	}
+	if m.main.watchdog.State().Format < cluster.Release160 {
+		r.Notes = append(r.Notes, SynchronousNotes(m.running().Config, nil)...)
 	}
 	if m.agent != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout/2)

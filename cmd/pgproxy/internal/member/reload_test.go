@@ -6,9 +6,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
 )
@@ -144,7 +146,7 @@ func TestFingerprintOfTheLastRelease(t *testing.T) {
 	cfg := configs.Default()
 	cfg.Backends = []proxy.BackendConfig{{Name: "h1", Address: "h1:5432", Weight: 1, Agent: "h1"}, {Name: "h2", Address: "h2:5432", MaxConnections: 9}}
 	const want = "[{Name:h1 Address:h1:5432 Weight:1 Agent:h1 MaxConnections:0} {Name:h2 Address:h2:5432 Weight:0 Agent: MaxConnections:9}]"
-	if got := newActiveConfig(cfg).fingerprint; got != want {
+	if got := (&cluster.State{Format: cluster.Release150}).FingerprintInEffect(newActiveConfig(cfg).fingerprint); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 	synchronous := *cfg
@@ -153,7 +155,7 @@ func TestFingerprintOfTheLastRelease(t *testing.T) {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 	cfg.Backends[0].Storage = "drbd"
-	if got := newActiveConfig(cfg).fingerprint; got == want {
+	if got := newActiveConfig(cfg).fingerprint; strings.HasPrefix(got, want) {
 		t.Error("storage does not count")
 	}
 }

@@ -24,7 +24,7 @@ import (
 // report returns this member's periodic report for the leader.
 func (s *stack) report() cluster.Report {
 	r := cluster.Report{
-		Up: time.Since(s.member.began), Differs: s.backendsDiffer(), Config: s.running.Load().fingerprint,
+		Up: time.Since(s.member.began), Differs: s.backendsDiffer(), Config: s.watchdog.State().FingerprintInEffect(s.running.Load().fingerprint),
 		Version: version.Short(s.member.version), Managed: s.cfg.Failover.Mode == failover.ModeManaged,
 		Keys: map[string]string{"failover.mode": string(s.cfg.Failover.Mode)},
 	}

@@ -118,7 +118,9 @@ func (j *joining) awaitStandby(ctx context.Context) error {
 		switch {
 		case err != nil:
 		case node.Status == "up" && (node.Role == "primary" || host.IsStreaming(node)) && hostfs.Exists(filepath.Join(cfg.Agent.DataDirectory, "PG_VERSION")):
-			return end()
+			err := end()
+			awaitProtection(ctx, local)
+			return err
 		case node.Status != "recovering" && hostfs.IsEmptyDirectory(cfg.Agent.DataDirectory) && !j.progress.Adopted:
 			started := false
 			if err = j.checkStillEmpty(ctx, cfg); err == nil {
@@ -209,4 +211,21 @@ func showServer(ctx context.Context, local *pcp.Client, node pcp.Node, show func
 		return show(pcp.Progress{Detail: "waiting: the server replays its WAL, and does not stream yet; if this lasts, read its log"})
 	}
 	return fmt.Errorf("the server has the status %s and does not stream; see pgproxy status", strings.TrimSpace(node.Status+" "+node.Reason))
+}
+
+// protectionTimeout is how long join waits for synchronous replication to take effect with the new standby.
+const protectionTimeout = 15 * time.Second
+
+// awaitProtection gives the leader the time to make the new standby synchronous, so that the cluster is ready for a
+// failover when join ends. After the timeout, pgproxy status has the reason.
+func awaitProtection(ctx context.Context, local *pcp.Client) {
+	_ = dialog.Await(ctx, protectionTimeout, func(ctx context.Context) error {
+		status, err := local.Cluster(pcp.MainCluster).Status(ctx)
+		if err == nil && slices.ContainsFunc(status.Problems, func(p pcp.Problem) bool {
+			return p.Kind == "unprotected" || p.Kind == "synchronous_not_in_effect"
+		}) {
+			return errors.New("no standby has all commits yet")
+		}
+		return err
+	})
 }

@@ -39,8 +39,8 @@ func (j *joining) currentCluster(ctx context.Context) (*invite.Preview, error) {
 	for _, n := range status.Nodes {
 		p.Backends = append(p.Backends, invite.Backend{Name: n.Name, Agent: n.Name}) // Init and join name a server after its member.
 	}
-	p.Needs.SyncNames = j.syncNames
-	if i := slices.IndexFunc(status.Nodes, host.IsSynchronous); i >= 0 && rules.Rule() == nil {
+	p.AnySite, p.Needs.SyncNames = rules.ConfirmsAtAnySite(), j.syncNames
+	if i := slices.IndexFunc(status.Nodes, host.IsOperatorsChoice); i >= 0 && !rules.Synchronous.Required() {
 		p.Needs.SyncNames = status.Nodes[i].Name
 	}
 	return p, nil
@@ -71,13 +71,18 @@ func survival(p *invite.Preview, name string, witness bool) string {
 		return ""
 	case p.Needs.SyncNames != "":
 		return "The primary has its own synchronous_standby_names, so commits wait while a standby that it requires is lost.\n" +
-			"Set failover.synchronous: on to let pgproxy manage that setting."
+			"Remove that setting on all servers to let pgproxy manage synchronous replication."
 	case members > 2 && servers < 2:
 		return "The cluster has only one server, so the loss of its host stops writes."
 	case members > 2 && p.Strict && servers == 2:
 		return "The cluster fails over when a host is lost, but commits then wait until it returns, because failover.synchronous is strict."
 	case members > 2 && len(p.Sites) > 0:
-		return fmt.Sprintf("With %d members, the cluster survives the loss of any %d of its hosts. pgproxy status shows what the loss of a site would cost.", members, (members-1)/2)
+		text := fmt.Sprintf("With %d members, the cluster survives the loss of any %d of its hosts. pgproxy status shows what the loss of a site would cost.", members, (members-1)/2)
+		if p.AnySite {
+			text += "\nThe loss of the primary's site waits for an operator, unless commits are stored at another site. To require that, at the price of\n" +
+				"a round trip between the sites for each commit, run: sudo pgproxy config set failover.synchronous_site=other"
+		}
+		return text
 	case members > 2:
 		return fmt.Sprintf("With %d members, the cluster survives the loss of any %d of its hosts, as long as a server remains.", members, (members-1)/2)
 	case witnesses > 0:

@@ -137,6 +137,16 @@ func TestSurvivalWithOwnSynchronousStandbys(t *testing.T) {
 	}
 }
 
+func TestSurvivalNamesChoiceOfSite(t *testing.T) {
+	for _, anySite := range []bool{false, true} {
+		p := &invite.Preview{FailoverMode: "managed", AnySite: anySite, Sites: map[string]string{"h1": "east"}}
+		p.Members, p.Backends = []invite.Member{{Name: "h1"}, {Name: "h2"}}, []invite.Backend{{Agent: "h1"}, {Agent: "h2"}}
+		if got := survival(p, "h3", false); strings.Contains(got, "failover.synchronous_site=other") != anySite {
+			t.Errorf("got %q, want the advice to set failover.synchronous_site: %t", got, anySite)
+		}
+	}
+}
+
 func TestAdoptionChecks(t *testing.T) {
 	p := &invite.Preview{
 		Primary: "h1", PrimaryAddress: "10.77.0.11:5432", VIPs: []string{"10.78.0.100/24"},

@@ -26,6 +26,8 @@ const (
 	idleInterval      = 5 * time.Second
 	// testWriteTimeout limits the test commit that verifies that commits wait for a synchronous standby.
 	testWriteTimeout = 3 * time.Second
+	// caughtUpWithin is about how much WAL a standby that has caught up may lack.
+	caughtUpWithin = 500 * time.Millisecond
 	// changeReportTime is how long the agent keeps reporting that synchronous_standby_names was changed
 	// outside pgproxy.
 	changeReportTime = 10 * time.Second
@@ -56,7 +58,7 @@ type Deps struct {
 	Changed      func() <-chan struct{}
 	Nudge        func()
 	Observations func() map[string]cluster.Observation
-	Enabled      func() bool                                     // reports whether failover.synchronous is not off
+	Enabled      func() bool                                     // reports whether failover.synchronous applies to the cluster
 	Local        func() *cluster.Local                           // returns the result of the last inspection
 	Agents       func(context.Context) map[string]*cluster.Local // returns the last report of each agent, by backend name
 	// Confirm returns nil if the leader has promptly confirmed this member's cluster state.
@@ -88,7 +90,11 @@ type syncReport struct {
 	// enforce. It is reported as cluster.Local.Guaranteed.
 	id                 uint64
 	waiting            uint64 // reported as cluster.Local.Waiting
+	known              bool   // the WAL senders of the cluster's primary have been read
 	followers, stalled []string
+	caughtUp           []string
+	operatorNames      bool
+	receivers          []string
 	renamed            bool
 	changed            string    // value of synchronous_standby_names that was set outside pgproxy
 	changedAt          time.Time // when the outside change was last seen
@@ -101,6 +107,10 @@ type replicationWatch struct {
 	setting   string // synchronous_standby_names that the primary had at the last check
 	senders   senderWatch
 	impostors impostorWatch
+
+	loaded, beneath string      // see plan.GuaranteeView
+	recent          cluster.LSN // the primary's flushed WAL position at recentAt
+	recentAt        time.Time
 }
 
 // Run keeps synchronous_standby_names in line with the cluster state and monitors the WAL senders
@@ -118,9 +128,6 @@ func (k *Keeper) Run(ctx context.Context) {
 		text := ""
 		if err != nil && ctx.Err() == nil {
 			text = err.Error()
-		}
-		if text != "" && !errors.Is(err, ErrCommandLine) {
-			k.publish(syncReport{})
 		}
 		// Log an error only when it repeats, because a single one may mean that the server was just being
 		// stopped.
@@ -164,27 +171,19 @@ func (k *Keeper) reconcile(ctx context.Context, watch *replicationWatch, managin
 		k.publish(syncReport{})
 		return nil
 	}
-	flushed, err := k.ReadSenders(ctx, &v)
-	if err != nil {
-		return err
-	}
-	if v.Primary {
-		watch.setting = v.Setting
-		if err := k.watchImpostors(ctx, &watch.impostors, &v, flushed); err != nil {
-			return err
-		}
-	}
-	if !managing {
+	flushed, err := k.inspect(ctx, watch, &v, managing)
+	if err != nil || !managing && !v.Generated(v.Setting) {
 		k.publish(syncReport{})
-		return nil
-	}
-	if err := k.watchSenders(ctx, &watch.senders, &v, flushed); err != nil {
 		return err
 	}
 	step := plan.NextGuarantee(v)
-	now := syncReport{id: step.InForce, waiting: step.Waiting}
+	now := syncReport{id: step.InForce, waiting: step.Waiting, known: v.Primary}
 	if v.Primary {
 		now.followers, now.stalled, now.renamed = v.Followers(), v.StalledStandbys(), v.Renamed()
+		now.operatorNames = v.OperatorNames() != ""
+	}
+	if v.Primary && v.State.Guarantee == nil {
+		now.caughtUp, now.receivers = v.CaughtUp(watch.recentWAL(flushed, time.Now())), v.Receivers()
 	}
 	if step.Changed {
 		k.deps.Log.Warn("synchronous_standby_names was changed outside pgproxy; restoring it", "to", v.Setting, "back", *step.Set)
@@ -193,7 +192,7 @@ func (k *Keeper) reconcile(ctx context.Context, watch *replicationWatch, managin
 	k.publish(now)
 	switch {
 	case step.HandBack:
-		return k.resetNames(ctx, v.State)
+		return k.resetNames(ctx, v)
 	case step.Set != nil:
 		if v.Primary {
 			if err := k.confirmGuarantee(ctx, v.State); err != nil {
@@ -213,6 +212,60 @@ func (k *Keeper) reconcile(ctx context.Context, watch *replicationWatch, managin
 	return nil
 }
 
+// inspect completes v, and returns the flushed WAL position of a primary.
+func (k *Keeper) inspect(ctx context.Context, watch *replicationWatch, v *plan.GuaranteeView, managing bool) (cluster.LSN, error) {
+	flushed, err := k.ReadSenders(ctx, v)
+	if err != nil {
+		return 0, err
+	}
+	if v.Primary {
+		watch.setting = v.Setting
+		if err := k.watchImpostors(ctx, &watch.impostors, v, flushed); err != nil {
+			return 0, err
+		}
+	}
+	if v.Loaded != watch.loaded {
+		_, beneath, err := k.readConfigured(ctx)
+		if err != nil {
+			return 0, err
+		}
+		watch.loaded, watch.beneath = v.Loaded, beneath
+	}
+	if v.Beneath = watch.beneath; !managing {
+		return flushed, nil
+	}
+	return flushed, k.watchSenders(ctx, &watch.senders, v, flushed)
+}
+
+// recentWAL returns a position that the primary had flushed a moment ago.
+func (w *replicationWatch) recentWAL(flushed cluster.LSN, now time.Time) cluster.LSN {
+	recent, age := w.recent, now.Sub(w.recentAt)
+	if age >= caughtUpWithin {
+		w.recent, w.recentAt = flushed, now
+	}
+	if age > 2*caughtUpWithin { // The checks have paused.
+		return flushed
+	}
+	return recent
+}
+
+// configuredQuery returns synchronous_standby_names from postgresql.auto.conf, and from the other sources. An empty value
+// on the command line is returned in quotes, because it is a choice that pgproxy cannot override.
+const configuredQuery = `WITH files AS MATERIALIZED (
+	SELECT setting, seqno, sourcefile LIKE '%/postgresql.auto.conf' AS auto FROM pg_file_settings WHERE lower(name) = 'synchronous_standby_names')
+SELECT (SELECT setting FROM files WHERE auto ORDER BY seqno DESC LIMIT 1), coalesce(
+	(SELECT coalesce(nullif(setting, ''), '""') FROM pg_settings WHERE name = 'synchronous_standby_names' AND source = 'command line'),
+	(SELECT setting FROM files WHERE NOT auto ORDER BY seqno DESC LIMIT 1))`
+
+// readConfigured runs configuredQuery, which parses the configuration files.
+func (k *Keeper) readConfigured(ctx context.Context) (auto, beneath string, err error) {
+	row, err := query.Row(ctx, k.deps.Conn, configuredQuery)
+	if err != nil {
+		return "", "", fmt.Errorf("read synchronous_standby_names from the configuration files: %w", err)
+	}
+	return row[0], row[1], nil
+}
+
 // publish stores the state of synchronous replication for the agent's report, and notifies the leader
 // if it has changed. A change of synchronous_standby_names outside pgproxy is observed only once, so it is
 // carried over into later reports.
@@ -222,7 +275,8 @@ func (k *Keeper) publish(now syncReport) {
 		now.changed, now.changedAt = before.changed, before.changedAt
 	}
 	k.reported.Store(&now)
-	if before.id != now.id || before.waiting != now.waiting || before.renamed != now.renamed || !slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
+	if before.id != now.id || before.waiting != now.waiting || before.renamed != now.renamed || before.known != now.known || before.operatorNames != now.operatorNames ||
+		!slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
 		k.deps.Nudge()
 	}
 }
@@ -234,10 +288,11 @@ func (k *Keeper) Report(l *cluster.Local) {
 }
 
 func (k *Keeper) addGuarantee(l *cluster.Local) {
-	g := k.reported.Load()
-	if g == nil || l.Server != cluster.ServerPrimary {
+	if l.Server != cluster.ServerPrimary {
 		return
 	}
+	g := cmp.Or(k.reported.Load(), &syncReport{})
+	l.SendersUnknown, l.CaughtUp, l.OwnSyncNames, l.SyncReceivers = !g.known, g.caughtUp, g.operatorNames, g.receivers
 	l.Guaranteed, l.Waiting, l.Followers, l.Stalled, l.Renamed = g.id, g.waiting, g.followers, g.stalled, g.renamed
 	if !g.changedAt.IsZero() && time.Since(g.changedAt) < changeReportTime {
 		p := cluster.LocalProblem{Kind: cluster.ProblemSyncChanged.String(), Detail: sqlquote.Literal(g.changed)}
@@ -264,7 +319,7 @@ func (k *Keeper) confirmGuarantee(ctx context.Context, seen *cluster.State) erro
 // ReadSenders reads synchronous_standby_names and the WAL senders into v. It returns the flushed WAL position
 // of a primary.
 func (k *Keeper) ReadSenders(ctx context.Context, v *plan.GuaranteeView) (flushed cluster.LSN, err error) {
-	results, err := k.deps.Conn.Run(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
+	results, err := k.deps.Conn.Run(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END, pg_conf_load_time();
 		SELECT application_name, slot_name, state = 'streaming' AND flush_lsn IS NOT NULL, sync_priority, flush_lsn, replay_lsn, pid,
 			sync_state IN ('sync', 'quorum'), coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
@@ -272,7 +327,7 @@ func (k *Keeper) ReadSenders(ctx context.Context, v *plan.GuaranteeView) (flushe
 		return 0, fmt.Errorf("read pg_stat_replication: %w", err)
 	}
 	r := query.Reader{Row: query.Text(results[0])[0]}
-	v.Setting, flushed = r.Text(), r.LSN()
+	v.Setting, flushed, v.Loaded = r.Text(), r.LSN(), r.Text()
 	for _, r.Row = range query.Text(results[1]) {
 		v.Senders = append(v.Senders, plan.Sender{
 			Name: r.Text(), Slot: r.Text(), Streams: r.Text() == "t", Priority: int(r.Number()), Flush: r.LSN(), Replay: r.LSN(), PID: int(r.Number()),
@@ -316,15 +371,21 @@ func (k *Keeper) SetNames(ctx context.Context, value string) error {
 }
 
 // resetNames removes pgproxy's value of synchronous_standby_names, so that the operator's value applies
-// again.
-func (k *Keeper) resetNames(ctx context.Context, seen *cluster.State) error {
-	if err := k.confirmGuarantee(ctx, seen); err != nil {
+// again. It keeps a value that the operator has set with ALTER SYSTEM in the meantime.
+func (k *Keeper) resetNames(ctx context.Context, v plan.GuaranteeView) error {
+	if err := k.confirmGuarantee(ctx, v.State); err != nil {
 		return err
 	}
-	if err := k.deps.AutoConf.Apply(ctx, autoconf.Reset("synchronous_standby_names")); err != nil {
-		return fmt.Errorf("reset synchronous_standby_names: %w", err)
+	auto, _, err := k.readConfigured(ctx)
+	if err != nil {
+		return err
 	}
-	k.deps.Log.Info("reset synchronous_standby_names to the value in postgresql.conf")
+	if auto == "" || v.Generated(auto) {
+		if err := k.deps.AutoConf.Apply(ctx, autoconf.Reset("synchronous_standby_names")); err != nil {
+			return fmt.Errorf("reset synchronous_standby_names: %w", err)
+		}
+		k.deps.Log.Info("reset synchronous_standby_names to the value in postgresql.conf")
+	}
 	return disk.Remove(k.deps.Server.StateFile(ownedFile))
 }
 

@@ -50,7 +50,7 @@ func ParsePowerCut(name string) (p PowerCut, err error) {
 }
 
 // DrawPowerCuts returns count plans whose rounds are power cuts. The installations have, in turn, three hosts, a witness,
-// a fence and sites, and two of three are asynchronous. Four plans have every pair of an order and a return. About
+// a fence and sites, and failover.synchronous is auto, off and any value but off in turn. Four plans have every pair of an order and a return. About
 // half of the rounds interrupt a command.
 func DrawPowerCuts(seed uint64, count, rounds int) (plans []Plan) {
 	random := rand.New(rand.NewPCG(seed, 4))
@@ -58,10 +58,10 @@ func DrawPowerCuts(seed uint64, count, rounds int) (plans []Plan) {
 	kinds := shuffled([]string{"three", "witness", "fence", "sites"})
 	cut, back, command := shuffled(cuts), shuffled(returns), shuffled(interrupted)
 	for i := range count {
-		kind, asynchronous := kinds[i%len(kinds)], i%3 != 1
+		kind, modes := kinds[i%len(kinds)], [][]string{{"auto"}, {"off"}, {"auto", "on", "strict"}}[i%3]
 		sites := slices.DeleteFunc(plain(), func(s Site) bool {
 			ofKind := s.HasSites() && kind == "sites" && s[Hosts] != "five" || !s.HasSites() && s[Hosts] == kind
-			return !ofKind || (s[Synchronous] == "off") != asynchronous || s[Priorities] == "excluded"
+			return !ofKind || !slices.Contains(modes, s[Synchronous]) || s[Priorities] == "excluded"
 		})
 		p := Plan{Site: pick(random, sites)}
 		for n := i * rounds; n < (i+1)*rounds; n++ {

@@ -28,7 +28,7 @@ const (
 // values lists the values of each property, beginning with the default. No value occurs twice.
 var values = [properties][]string{
 	Hosts:       {"three", "five", "witness", "wait", "primary_continues", "fence"},
-	Synchronous: {"on", "any", "strict", "off"},
+	Synchronous: {"on", "auto", "strict", "off"},
 	Priorities:  {"equal", "preferred", "excluded"},
 	Networks:    {"one-network", "three-networks"},
 	Files:       {"full-files", "own-files"},

@@ -15,6 +15,10 @@ func IsMember(m pcp.Member) bool { return m.State != "not a member" }
 // IsSynchronous reports whether commits wait for the standby n, alone or as one of a quorum.
 func IsSynchronous(n pcp.Node) bool { return n.SyncState == "sync" || n.SyncState == "quorum" }
 
+// IsOperatorsChoice reports whether commits wait for the standby n because of the operator's own
+// synchronous_standby_names. Only a standby that pgproxy has chosen has a SyncSince.
+func IsOperatorsChoice(n pcp.Node) bool { return IsSynchronous(n) && n.SyncSince == nil }
+
 // IsStreaming reports whether n is a standby that is up and streams.
 func IsStreaming(n pcp.Node) bool { return n.Status == "up" && n.ReplicationState == "streaming" }
 

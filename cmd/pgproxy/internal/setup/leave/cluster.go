@@ -226,7 +226,7 @@ func (l *leaving) detach(ctx context.Context, local *pcp.Client, d leaverView) e
 			return err
 		}
 	}
-	if d.failover.Rule() == nil {
+	if rule := d.failover.Rule(); rule == nil || rule.Auto && host.IsOperatorsChoice(d.server()) {
 		return nil
 	}
 	// After the timeout, stopping the server makes the leader choose. Commits then wait for about a second.

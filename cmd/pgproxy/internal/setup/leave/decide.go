@@ -108,7 +108,7 @@ func (d leaverView) synchronousRefusal() error {
 		primary, standbys = own, slices.DeleteFunc(standbys, isSuccessor)
 	}
 	rule := d.failover.Rule()
-	if rule == nil {
+	if rule == nil || rule.Auto && host.IsOperatorsChoice(own) {
 		// The operator manages synchronous_standby_names. Another listed standby must be able to step in.
 		if host.IsSynchronous(own) && !slices.ContainsFunc(standbys, func(n pcp.Node) bool { return n.SyncState == "potential" || n.SyncState == "quorum" }) {
 			return errors.New("commits would wait forever, because no other standby in synchronous_standby_names could confirm them; change that setting first")

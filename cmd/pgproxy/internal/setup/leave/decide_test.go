@@ -3,6 +3,7 @@ package leave
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/host"
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup/setuptest"
@@ -28,6 +29,8 @@ func leaverViewOf(hosts string, synchronous failover.Synchronous) leaverView {
 			n.FailoverPriority = new(0)
 		case is("async"):
 			n.Synchronous = new(false)
+		case is("chosen"): // by pgproxy
+			n.SyncState, n.SyncSince = "quorum", new(time.Time)
 		case is("sync"), is("potential"):
 			n.SyncState = name
 		}
@@ -73,6 +76,8 @@ func TestLeaveRefusals(t *testing.T) {
 		{"sync primary a", off, "synchronous_standby_names"},
 		{"primary sync a", off, "synchronous_standby_names"},
 		{"sync primary potential", off, ""},
+		{"sync primary a", failover.SynchronousAuto, "synchronous_standby_names"},
+		{"chosen primary a", failover.SynchronousAuto, ""},
 	} {
 		setuptest.WantError(t, c.hosts+", "+string(c.synchronous), leaverViewOf(c.hosts, c.synchronous).refusal(), c.want)
 	}
