@@ -43,7 +43,7 @@ type peerKey struct{}
 
 // peer describes the client at the other end of a connection.
 type peer struct {
-	// admit counts the connection as authenticated. It returns false if maxOperators such connections are
+	// admit counts the connection as authenticated. It returns false if too many such connections are
 	// already open.
 	admit func() bool
 	uid   int // user ID of a Unix socket client; valid if known is true
@@ -85,7 +85,7 @@ func (s *Server) authenticate(r *http.Request) (by string, err error) {
 		by = userName(p.uid)
 	}
 	if !p.admit() {
-		return "", httpErrorf(http.StatusTooManyRequests, "%d operator connections are open already: close some, or try again later", maxOperators)
+		return "", httpErrorf(http.StatusTooManyRequests, "too many operator connections are open already: close some, or try again later")
 	}
 	return by, nil
 }

@@ -91,7 +91,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	s.lastID.Store(idRange * (1 + rand.Uint64N(1e9)))
 	s.loopsInUse.Store(1)
 	s.shuffleInterval, _ = time.ParseDuration(os.Getenv(movesVariable)) // 0 if the variable is not set
-	s.clientSockets.Store(int64(descriptorBudget().forClients()))
+	s.clientSockets.Store(int64(exhaustion.DescriptorBudget().ForClients()))
 	admitting, err := admission.NewRules(cfg.Listen.admission(s.issuer), s.log)
 	if err != nil {
 		return nil, err
@@ -172,7 +172,7 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 	close(s.ready)
 	s.log.Info("accepting clients", "address", s.addr.String())
-	if limit, wanted := descriptorBudget().forClients(), s.cfg.Load().Listen.MaxClients; limit < wanted {
+	if limit, wanted := exhaustion.DescriptorBudget().ForClients(), s.cfg.Load().Listen.MaxClients; limit < wanted {
 		s.log.Warn("the open file limit is too low for listen.max_clients; raise LimitNOFILE or ulimit -n", "max_clients", wanted, "allows", limit)
 	}
 

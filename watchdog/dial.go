@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/internal/joining/identity"
-	"github.com/pgproxy/pgproxy/internal/network/hostnames"
 )
 
 // maxDialDelay is how long an attempt to connect may take before the member's next address is tried too.
@@ -116,10 +115,6 @@ func (w *Watchdog) connect(ctx context.Context, member, address, protocol string
 		}
 	}
 	return w.handshake(ctx, conn, member, address, protocol)
-}
-
-func (w *Watchdog) dialLink(ctx context.Context, address string) (net.Conn, error) {
-	return w.deps.Names.Dial(ctx, address, hostnames.Member, w.dialer)
 }
 
 // handshake secures a connection to an address, and verifies that it leads to the given member. It closes conn if that fails.

@@ -14,7 +14,8 @@
 //     with an empty data_dir. It is "empty" until it joins a cluster.
 //   - A published host is a member that has described itself in the cluster state, so that the files of the
 //     others need not list it. hosts.go combines both sources.
-//   - A link is the way to one address of another member. links.go describes how a lost link is replaced.
+//   - A link is the way to one address of another member. links.go describes how a lost link is replaced, and
+//     link_attempts.go how often a member connects.
 //   - In a quorum round, the leader sends a fresh nonce to all voters, and a majority must echo it (S1).
 //   - The barrier is the point in a failover or switchover after which no lease may name the old primary
 //     (S2). It is unrelated to raft.Barrier.
@@ -59,7 +60,7 @@
 //	seekLeader                  finding a lost leader    Raft               ctx ends
 //	checkLinks                  the checks of the links  reloads            ctx ends
 //	pingUntilFailure            checking one link        a timer            ctx ends, or the link is dropped
-//	checkPath                   one link's blockages    a timer            ctx ends, or the link is dropped
+//	checkPath                   one link's blockages     a timer            ctx ends, or the link is dropped
 //	connect                     one attempt of dialAny   -                  dialAny returns
 //	CheckUnique                 one own address          -                  CheckUnique returns
 //	leadership.run              periodic test writes     a timer            the leadership ends

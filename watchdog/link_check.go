@@ -107,6 +107,8 @@ func linkFault(err error) string {
 		return "connection refused"
 	case exhaustion.NoPorts(err):
 		return exhaustion.PortsText
+	case exhaustion.Caused(err):
+		return exhaustion.DescriptorsText
 	}
 	return faultSilent
 }

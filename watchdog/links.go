@@ -36,6 +36,7 @@ type link struct {
 	member, address string
 	// repeatable has the connections whose requests may be sent twice, and unrepeatable has the others.
 	repeatable, unrepeatable connSet
+	responded                notify.Notifier    // signals each response to a ping
 	stop                     context.CancelFunc // ends the checks; nil while they are not running
 
 	// retired is true if a reload has removed the address. The link stays in use until a current link of the
@@ -50,7 +51,9 @@ type link struct {
 	ended        bool // see cluster.MemberLink.Ended
 
 	failedAt time.Time // when a check last failed
-	blockage cluster.BlockageWatch
+	// packets follows the large exchanges, and connections the attempts to connect.
+	packets, connections cluster.BlockageWatch
+	attempts
 }
 
 // down reports whether the link has left its checks unanswered for linkTimeout.
@@ -70,6 +73,8 @@ type links struct {
 	mu struct {
 		sync.Mutex
 		all []*link // in the order of the configuration file, followed by the retired links
+		// checkedAt is the latest attempts.checkedAt of all links.
+		checkedAt time.Time
 	}
 }
 
@@ -112,7 +117,7 @@ func (ls *links) to(member string) []*link {
 	for _, k := range ls.mu.all {
 		switch {
 		case k.member != member:
-		case k.overtaken || k.blockage.Failing():
+		case k.overtaken || k.packets.Failing() || k.connections.Failing():
 			last = append(last, k)
 		default:
 			first = append(first, k)
@@ -131,6 +136,7 @@ func (ls *links) interval(member string) time.Duration {
 
 // run calls check for each link in a goroutine of its own, until ctx ends.
 func (ls *links) run(ctx context.Context, check func(context.Context, *link)) {
+	ls.endPauses() // A member may have started while this member's port was closed.
 	var checking sync.WaitGroup
 	defer func() {
 		checking.Wait()
@@ -178,7 +184,8 @@ func (ls *links) failed(k *link, err error) (justEnded bool) {
 	ended := k.closed && errors.Is(err, syscall.ECONNREFUSED)
 	justEnded, k.ended = ended && !k.ended, ended
 	k.fault, k.failedAt = linkFault(err), time.Now()
-	k.blockage.End(k.failedAt)
+	k.packets.End(k.failedAt)
+	k.connections.End(k.failedAt)
 	announce := k.worked && !k.loggedDown && !k.retired && k.down(time.Now())
 	k.loggedDown = k.loggedDown || announce
 	ls.mu.Unlock()
@@ -195,7 +202,7 @@ func (ls *links) answered(k *link, began time.Time) {
 	ls.mu.Lock()
 	announce := k.loggedDown
 	k.worked, k.overtaken, k.waitingSince, k.fault, k.loggedDown = true, false, time.Time{}, "", false
-	k.closed, k.ended = false, false
+	k.closed, k.ended, k.called = false, false, false
 	ls.mu.all = slices.DeleteFunc(ls.mu.all, func(o *link) bool {
 		if o.member != k.member {
 			return false
@@ -217,6 +224,7 @@ func (ls *links) answered(k *link, began time.Time) {
 		return replaced
 	})
 	ls.mu.Unlock()
+	k.responded.Notify()
 	for _, o := range overtaken {
 		o.repeatable.abort()
 		if !o.unrepeatable.empty() {
@@ -248,7 +256,7 @@ func (ls *links) status(own int) []cluster.MemberLink {
 	}
 	var all []cluster.MemberLink
 	for _, k := range ls.mu.all {
-		l := cluster.MemberLink{To: k.member, Address: k.address, State: cluster.LinkUp, Ended: k.ended, Blockage: k.blockage.Report(now)}
+		l := cluster.MemberLink{To: k.member, Address: k.address, State: cluster.LinkUp, Ended: k.ended, Blockage: k.blockage(now)}
 		switch {
 		case k.retired:
 			continue

@@ -29,7 +29,7 @@ const (
 
 const (
 	handshakeTimeout = 5 * time.Second
-	maxHandshakes    = 1000                // concurrent TLS handshakes
+	maxHandshakes    = 400                 // concurrent TLS handshakes
 	maxConnections   = maxHandshakes + 512 // handshakes plus established connections
 )
 
@@ -46,6 +46,8 @@ type listener struct {
 
 	// serveGuest handles a connection that uses invite.Protocol, and so has no client certificate.
 	serveGuest func(ctx context.Context, conn *tls.Conn, onAuthenticated func()) error
+	// onMember receives the name of each member that completes a handshake.
+	onMember func(name string)
 
 	raft  *connQueue
 	calls *connQueue
@@ -60,7 +62,7 @@ func newListener(port net.Listener, id *identity.Identity, authFailures promethe
 		// When too many handshakes are pending, drop connections that have sent nothing. Members start the
 		// handshake at once, so idle connections cannot lock them out.
 		port: halfopen.Listen(port, halfopen.Limits{Max: maxHandshakes}),
-		tls:  portTLS(id), log: log, authFailures: authFailures,
+		tls:  portTLS(id), log: log, authFailures: authFailures, onMember: func(string) {},
 		raft: newConnQueue(port.Addr()), calls: newConnQueue(port.Addr()),
 	}
 }
@@ -131,6 +133,7 @@ func (l *listener) admit(ctx context.Context, conn net.Conn, onAuthenticated fun
 		return
 	}
 	onAuthenticated()
+	l.onMember(identity.Peer(c.ConnectionState()))
 	given := false
 	if c.ConnectionState().NegotiatedProtocol == protocolRaft {
 		given = l.raft.push(handshake, c)

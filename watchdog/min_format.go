@@ -30,6 +30,7 @@ func raiseToMinFormat() cluster.Command {
 func (l *leadership) reachMinFormat(ctx context.Context) bool {
 	w := l.w
 	for w.State().Format < cluster.MinFormat {
+		w.links.endPauses() // A member of an earlier release may have started since its port last refused.
 		upgraded, ok := w.checkReleases(ctx)
 		if !ok || ctx.Err() != nil {
 			return false
@@ -95,7 +96,7 @@ func (w *Watchdog) checkReleases(ctx context.Context) (upgraded []string, ok boo
 }
 
 // runsReleaseBefore150 reports whether a member is known to run a release before 1.5.0. No such release states its
-// version to a member that has not joined, but all of them lack the path of exchangePadded.
+// version to a member that has not joined, but all of them lack the route of respondPadded.
 func (w *Watchdog) runsReleaseBefore150(ctx context.Context, member string) bool {
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()

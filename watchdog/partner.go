@@ -192,7 +192,7 @@ func (p *partnerWatch) observe(ctx context.Context, other *Member) {
 		// The kernel completes a TCP handshake even for a process that gets no CPU time.
 		for _, address := range other.Addresses() {
 			dials.Go(func() {
-				if conn, err := w.dialer(dialing, "tcp", address); err == nil {
+				if conn, err := w.dialLink(dialing, address); err == nil {
 					listens.Store(true)
 					conn.Close()
 				}

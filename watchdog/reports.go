@@ -221,6 +221,7 @@ func reportChanged(a, b cluster.Report) bool {
 // withoutCounters returns a copy of r with the continuously changing fields cleared.
 func withoutCounters(r cluster.Report) cluster.Report {
 	r.Up, r.Leaderless, r.Unreached, r.NeverReached, r.LoopStall = 0, 0, nil, nil, 0
+	r.NoDescriptors, r.FewDescriptors = 0, 0
 	r.MemberLinks, r.Interfaces, r.AddressFaults, r.Silences = nil, nil, nil, nil // a member sends a nudge if the leader must act on them
 	if f := r.Outcome.Failing(); f != nil {
 		r.Outcome = &cluster.Outcome{Failure: &cluster.Failure{Step: f.Step, SQLState: f.SQLState}}

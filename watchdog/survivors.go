@@ -42,7 +42,7 @@ func (w *Watchdog) EmptyMembers() []string { return valueOf(&w.peers.empty) }
 func (w *Watchdog) findSurvivors(ctx context.Context, responses map[string]memberInfo) map[string]takeover.Survivor {
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
-	found, contacts := map[string]takeover.Survivor{}, w.contacts()
+	found, known, contacts := map[string]takeover.Survivor{}, map[string]takeover.Survivor{}, w.contacts()
 	on := make(chan string, len(contacts))
 	var dials sync.WaitGroup
 	for name, address := range contacts {
@@ -54,9 +54,14 @@ func (w *Watchdog) findSurvivors(ctx context.Context, responses map[string]membe
 		if m := w.config().member(name); m != nil {
 			addresses = append(addresses, m.Addresses()...)
 		}
+		dial := w.dialLink
+		// The WAL of a stopped member stays known only while its host is seen without a gap, and it has not started again.
+		if data := valueOf(&w.peers.survivors)[name].Data; data != (takeover.Data{}) && !w.links.hasCalled(name) {
+			dial, known[name] = w.dialAddress, takeover.Survivor{Data: data}
+		}
 		for _, address := range slices.Compact(addresses) {
 			dials.Go(func() {
-				conn, err := w.dialer(ctx, "tcp", address)
+				conn, err := dial(ctx, address)
 				if err == nil {
 					conn.Close()
 				}
@@ -69,7 +74,7 @@ func (w *Watchdog) findSurvivors(ctx context.Context, responses map[string]membe
 	dials.Wait()
 	close(on)
 	for name := range on {
-		found[name] = takeover.Survivor{Data: valueOf(&w.peers.survivors)[name].Data}
+		found[name] = known[name]
 	}
 	return found
 }

@@ -39,6 +39,7 @@ func (w *Watchdog) PlanTakeover(ctx context.Context) (TakeoverPlan, error) {
 	case w.quorum() && w.Split() == "" || time.Now().Before(w.LeaseEnd()):
 		return TakeoverPlan{}, fmt.Errorf("%s has a majority, so no takeover is needed", w.deps.Name)
 	}
+	w.links.endPauses() // An earlier refusal does not show that a member is still stopped.
 	var seen map[string]cluster.Observation
 	var probes sync.WaitGroup
 	if w.deps.ProbeAll != nil {

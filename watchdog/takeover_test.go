@@ -205,6 +205,7 @@ func TestSplitStopsBothParts(t *testing.T) {
 				wantError(t, h1.Rejoin(t.Context()), "has not split")
 				split(h1, h2)
 				g.network.heal()
+				g.until("h1 reaches h2 again", func() bool { return h1.links.steady(h1.links.to("h2")[0], time.Now()) })
 				nonce := nonceRequest{To: h2.node.Load().id, Term: 1000}
 				wantError(t, h1.caller.call(t.Context(), h2.node.Load().address, "nonce", nonce, &nonceResponse{}), "a takeover has separated")
 				time.Sleep(4 * time.Second)

@@ -297,7 +297,7 @@ func (w *Watchdog) listen(ctx context.Context, wg *sync.WaitGroup) (*listener, e
 		return nil, fmt.Errorf("open watchdog.listen: %w", err)
 	}
 	in := newListener(port, w.deps.Identity, w.metrics.authFailures, w.log)
-	in.serveGuest = w.serveGuest
+	in.serveGuest, in.onMember = w.serveGuest, w.links.calledBy
 	wg.Go(func() {
 		if err := in.run(ctx); err != nil {
 			w.fail(err)

@@ -261,6 +261,13 @@ groups:
         annotations:
           summary: "The host of {{ $labels.member }} has no free local port"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#no_free_ports
+      - alert: PgproxyFewDescriptors
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="few_descriptors"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} is short of file descriptors"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#few_descriptors
       - alert: PgproxyLinkDown
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="link_down"}) == 1
         for: 1m

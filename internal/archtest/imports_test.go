@@ -45,7 +45,7 @@ var imports = map[string]struct {
 	"internal/postgres/pgprobe":    {[]string{"internal/text/cleantext", "internal/postgres/pgwire"}, "it only needs to sanitize and recognize the error messages of servers"},
 	"internal/cluster/readiness":   {[]string{"internal/cluster"}, "it only lists what a server needs, for the agent and the commands that set up a host"},
 	"internal/postgres/signalsql":  {[]string{"internal/postgres/pgwire"}, "it only rewrites a statement and its errors"},
-	"internal/network/halfopen":    {[]string{"internal/sleep"}, "it only counts and delays connections"},
+	"internal/network/halfopen":    {[]string{"internal/host/exhaustion", "internal/sleep"}, "it only counts and delays connections, within their share of the file descriptors"},
 	"internal/postgres/claim":      {[]string{"internal/sleep"}, "it only needs to wait between two tries"},
 	"internal/host/run":            {[]string{"internal/text/conceal"}, "it only needs to remove secrets from a command's output"},
 	"internal/host/secretfile":     {[]string{"internal/joining/identity", "internal/text/textfile"}, "it only needs to decode a file and to recognize a key"},

@@ -19,7 +19,7 @@ type Traffic string
 
 // The kinds of a Blockage.
 const (
-	LargePackets       Traffic = "large_packets"       // a new connection opens, but a large message does not pass
+	LargePackets       Traffic = "large_packets"       // a small exchange has succeeded on a connection, and a large one stalls
 	RejectedConnection Traffic = "rejected_connection" // a new connection is refused or rejected
 	SilentConnection   Traffic = "silent_connection"   // a new connection gets no response
 	LocalPorts         Traffic = "local_ports"         // the reporting member's host has no free port for a new connection
@@ -29,8 +29,9 @@ const (
 func (b Blockage) Lasted(d time.Duration) bool { return b.Of != "" && b.Ago == 0 && b.For >= d }
 
 // blockageMemory is how long a member reports a blockage after its end. A fault of all hosts ends on one path after
-// another, and the last of them must not look like the fault of one host.
-const blockageMemory = 10 * time.Second
+// another, and the last of them must not look like the fault of one host. A member may need a new connection to see the
+// end, so this exceeds timing.ConnectInterval.
+const blockageMemory = 20 * time.Second
 
 // BlockageWatch follows the checks of one path.
 type BlockageWatch struct {

@@ -12,7 +12,7 @@ func TestBlockageMemory(t *testing.T) {
 	for _, c := range []struct{ began, ended, want time.Duration }{
 		{began: 0, ended: 10, want: 10},
 		{began: 11, ended: 13, want: 10},
-		{began: 30, ended: 31, want: 1},
+		{began: 40, ended: 41, want: 1},
 	} {
 		w.Failed(RejectedConnection, at(c.began))
 		if got, want := w.Report(at(c.ended)).For, (c.ended-c.began)*time.Second; got != want {

@@ -37,9 +37,7 @@ type Defect struct {
 	// Blocks has the abilities that the defect takes away. It is 0 if the defect only makes them slower.
 	Blocks Ability `json:"blocks,omitempty"`
 	// Peer is set if the defect only keeps the server from following that backend.
-	Peer string `json:"peer,omitempty"`
-	// Member is set if the defect is that the server's member can open no new connection to that member.
-	Member string `json:"member,omitempty"`
+	Peer   string `json:"peer,omitempty"`
 	Text   string `json:"text"`             // the cause; only for operators
 	Advice string `json:"advice,omitempty"` // the repair, unless Text has it
 	// Since is the time of the first check that found the defect. It is on the agent's clock, and only for display.

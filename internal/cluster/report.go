@@ -69,6 +69,10 @@ type Report struct {
 	// LoopStall is the time since one of the member's event loops was last stalled, or 0 if that has never
 	// happened.
 	LoopStall time.Duration `json:"loop_stall,omitempty"`
+	// NoDescriptors is how long the member's process has been unable to open a file, or 0. It then cannot open or accept a
+	// connection either. FewDescriptors is how long its clients have used their whole share of the descriptors, or 0.
+	NoDescriptors  time.Duration `json:"no_descriptors,omitempty"`
+	FewDescriptors time.Duration `json:"few_descriptors,omitempty"`
 	// FailingHooks names the entries of on_event that keep failing on the member, with their errors. The first has
 	// done so for FailingHooksFor.
 	FailingHooks    string        `json:"failing_hooks,omitempty"`

@@ -73,7 +73,7 @@ func (r *Reach) check(ctx context.Context) {
 				if !slices.Contains(r.mu.onceReached, a.Address) {
 					r.mu.onceReached = append(r.mu.onceReached, a.Address)
 				}
-			} else if exhaustion.NoPorts(err) { // The attempt has not left this host, so it says nothing about the holder.
+			} else if exhaustion.NoPorts(err) || exhaustion.Caused(err) { // The attempt has not left this host, so it says nothing about the holder.
 				last.failing = time.Time{}
 			} else if last.failing.IsZero() {
 				last.failing = began

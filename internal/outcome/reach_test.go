@@ -3,6 +3,7 @@ package outcome
 import (
 	"context"
 	"errors"
+	"syscall"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -42,10 +43,11 @@ func TestReachCountsFailureOnlyAfterSuccessWithSameHolder(t *testing.T) {
 			t.Errorf("step %d: Unreached, NeverReached and OnceReached are %v, want %v", i, got, want)
 		}
 	}
-	err = exhaustiontest.ErrNoPorts
-	r.check(t.Context())
-	var report cluster.Report
-	if r.Report(&report); len(report.Unreached) > 0 {
-		t.Errorf("without a free port, Unreached is %v, want none", report.Unreached)
+	for _, err = range []error{exhaustiontest.ErrNoPorts, syscall.EMFILE} {
+		r.check(t.Context())
+		var report cluster.Report
+		if r.Report(&report); len(report.Unreached) > 0 {
+			t.Errorf("after the error %q, Unreached is %v, want none", err, report.Unreached)
+		}
 	}
 }

@@ -297,7 +297,7 @@ func TestOperatorsAreLimited(t *testing.T) {
 			first = c
 		}
 	}
-	if _, text := dial(t, address).login("alice", "secret"); !strings.Contains(text, "256 operator connections") {
+	if _, text := dial(t, address).login("alice", "secret"); !strings.Contains(text, "too many operator connections") {
 		t.Errorf("one login too many: %q", text)
 	}
 	if _, err := first.Write(rawMessage('X', "")); err != nil {

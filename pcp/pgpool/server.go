@@ -158,7 +158,7 @@ func (s *Server) login(ctx context.Context, conn *halfopen.Conn) (name string, e
 		return "", cmp.Or(err, errors.New("wrong user name or password"))
 	}
 	if !conn.TryAdmit() {
-		return "", fmt.Errorf("%d operator connections are open already: close some, or try again later", maxOperators)
+		return "", errors.New("too many operator connections are open already: close some, or try again later")
 	}
 	_, err = conn.Write(message('r', "AuthenticationOK"))
 	return fields[0], err

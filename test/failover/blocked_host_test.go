@@ -61,7 +61,7 @@ func (p *pair) blockByHand(rule, cause string) {
 
 func TestPromoteAwayFromFirewall(t *testing.T) {
 	p := startBlockable(t, "")
-	p.blockByHand("tcp flags & (syn | ack) == syn drop", "its open connections work")
+	p.blockByHand("tcp flags & (syn | ack) == syn drop", "its open connections work, but it cannot open a new one to member h1")
 	p.order(p.h2, "vip", "move", p.VIP, "h2", "--if-needed")
 	p.says(p.h2, "status", p.VIP+"/24 on h2")
 	p.refused(p.h2, "blocks new connections", "vip", "move", p.VIP, "h1")

@@ -1,5 +1,7 @@
 package packages
 
+import "time"
+
 // An act is something that an operator or a tool does to a running host.
 type act struct {
 	name string
@@ -11,6 +13,8 @@ type act struct {
 	// cause is a regular expression for the words with which a problem must name the act. It is empty if the act is
 	// harmless, and must raise no problem.
 	cause string
+	// unshortened is the interval of the check that finds the act, if the test cannot shorten it.
+	unshortened time.Duration
 	// note has the kinds of notes that a harmless act may raise besides editNotes, separated by "|".
 	note string
 	// brief is true for a harmless act that ends before the trial, because it would keep out the trial's client.
@@ -238,7 +242,7 @@ var acts = []act{
 	{name: "firewall-drops-new-postgresql", firewall: "input iifname != lo tcp dport 5432" + newConnections + "drop", cause: closedServerPort},
 	{name: "firewall-rejects-new-postgresql", firewall: "input iifname != lo tcp dport 5432" + newConnections + "reject with tcp reset", cause: closedServerPort},
 	{name: "firewall-drops-outgoing-postgresql", firewall: "output oifname != lo tcp dport 5432" + newConnections + "drop", cause: "5432"},
-	{name: "firewall-drops-new-members", firewall: "input iifname != lo tcp dport 9000" + newConnections + "drop", cause: "9000"},
+	{name: "firewall-drops-new-members", firewall: "input iifname != lo tcp dport 9000" + newConnections + "drop", cause: "9000", unshortened: 15 * time.Second},
 	{name: "firewall-drops-others", firewall: "input tcp dport { 22, 80 } drop"},
 
 	// Load.

@@ -89,8 +89,8 @@ func (s *stage) playHarmful(a act, host string) (outcome string) {
 		named = problems[i]
 		return nil
 	})
-	if took := time.Since(began); err == nil && took > namedWithin {
-		s.late = errors.Join(s.late, &late.Error{Bound: namedWithin, Err: fmt.Errorf("status has named %s after %v", s.round, took)})
+	if took, bound := time.Since(began), namedWithin+a.unshortened; err == nil && took > bound {
+		s.late = errors.Join(s.late, &late.Error{Bound: bound, Err: fmt.Errorf("status has named %s after %v", s.round, took)})
 	}
 	switch {
 	case err != nil && len(problems) > 0:

@@ -285,7 +285,7 @@ var Kinds = []Kind{
 		Name: "connections_blocked", Public: unchanged,
 		Text:    "its open connections work, but it cannot open a new one to %s; check the firewalls",
 		Meaning: "A firewall [admits no new connection](failover.md#a-host-that-is-half-there), or a server is too busy to accept one.",
-		Remedy:  "Restore the firewall's rules on both hosts.",
+		Remedy:  "Restore the firewall's rules on both hosts, and exempt the members from a [rate limit](networks.md#firewalls-that-limit-new-connections).",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot open a new connection to another host"},
 	},
 	{
@@ -301,6 +301,13 @@ var Kinds = []Kind{
 		Meaning: "Programs on a member's host use all ephemeral ports.",
 		Remedy:  "Find them with `ss -tanp`, or widen `net.ipv4.ip_local_port_range`.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "The host of $member has no free local port"},
+	},
+	{
+		Name: "few_descriptors", Public: unchanged,
+		Text:    "it is short of file descriptors, and %s; raise LimitNOFILE of its service and restart it, or raise fs.file-max if the whole host is short",
+		Meaning: "A member has reached its [limit on open files](failover.md#other-failures), or the host has reached `fs.file-max`.",
+		Remedy:  "Raise `LimitNOFILE` and restart pgproxy. `prlimit --pid PID --nofile=N` takes effect without a restart.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member is short of file descriptors"},
 	},
 	{
 		Name: "link_down", Public: unchanged,

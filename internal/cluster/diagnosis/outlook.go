@@ -218,10 +218,10 @@ func (s *Snapshot) outlivesHost(member string) bool {
 	return len(s.Members) == 2 && !slices.Contains(s.Indispensable, member) && !fenceFails
 }
 
-// cannotDial reports whether the check of one member has found that it can open no new connection to another.
+// cannotDial reports whether one member can open no new connection to another.
 func (s *Snapshot) cannotDial(from, to string) bool {
-	l := s.Reports[from].Local
-	return l != nil && l.Readiness != nil && slices.ContainsFunc(l.Readiness.Defects, func(d cluster.Defect) bool { return d.Member == to })
+	b := s.Reports[from].BlockageToMember(to)
+	return b.Of != cluster.LargePackets && b.Lasted(s.State.Timers().Tolerating(networkProblemAfter))
 }
 
 func (s *Snapshot) lost(member string) bool {

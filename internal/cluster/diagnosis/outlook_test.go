@@ -36,8 +36,9 @@ func lackAnHour(s *Snapshot) {
 }
 
 func blockPort(s *Snapshot, from, to string) {
-	r := s.Reports[from].Local.Readiness
-	r.Defects = append(r.Defects, cluster.Defect{Blocks: cluster.CanStart, Member: to, Text: "the cause"})
+	r := s.Reports[from]
+	r.MemberLinks = append(r.MemberLinks, cluster.MemberLink{To: to, State: cluster.LinkUp, Blockage: cluster.Blockage{Of: cluster.RejectedConnection, For: time.Minute}})
+	s.Reports[from] = r
 }
 
 func TestFailoverOutlook(t *testing.T) {

@@ -92,7 +92,7 @@ var blockageKinds = map[cluster.Traffic]string{
 	cluster.RejectedConnection: "connections_blocked", cluster.SilentConnection: "connections_blocked",
 }
 
-// network finds the faults of the members' links, interfaces and addresses, with one finding for each member and kind.
+// network finds the faults of the members' descriptors, links, interfaces and addresses, with one finding for each member and kind.
 // It ignores the links to a member without a report, because the loss of a whole member is a problem of its own.
 func network(s *Snapshot) (all []Finding) {
 	for _, member := range slices.Sorted(maps.Keys(s.Network)) {
@@ -112,6 +112,11 @@ func network(s *Snapshot) (all []Finding) {
 			if b.Lasted(0) && blockageKinds[b.Of] != "" {
 				add(blockageKinds[b.Of], to, b.For)
 			}
+		}
+		if r.NoDescriptors > 0 {
+			add("few_descriptors", "can open no file or connection", r.NoDescriptors)
+		} else {
+			add("few_descriptors", "refuses new clients", r.FewDescriptors)
 		}
 		for _, f := range r.Interfaces {
 			if f.Gateways == "" {

@@ -117,6 +117,7 @@ func Reports(reports cluster.Reports) cluster.Reports {
 			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: mapSlice(r.Links, link), Unreached: mapSlice(r.Unreached, unreached),
 			Patroni: patroni(r.Patroni), TwoHostsFault: Text(r.TwoHostsFault), Keys: r.Keys, Closed: r.Closed, TurnsAway: r.TurnsAway,
 			Up: r.Up, MemberLinks: mapSlice(r.MemberLinks, memberLink), Interfaces: mapSlice(r.Interfaces, interfaceFault),
+			NoDescriptors: r.NoDescriptors, FewDescriptors: r.FewDescriptors,
 		}}
 	}
 	return all

@@ -20,10 +20,12 @@ const (
 	MarksInterval = 3 * time.Second
 	// LeastMaxLoss is the lowest failover.max_loss. A lower one would not cover the commits since the last record.
 	LeastMaxLoss = 5 * time.Second
-	// PathCheckInterval is how often a member exchanges a large message with each other member on a new connection.
-	// After a failure, each attempt gets PathCheckTimeout.
+	// PathCheckInterval is how often a member exchanges a large message with each other member.
+	// PathCheckTimeout limits the steps that precede that exchange.
 	PathCheckInterval = 2 * time.Second
 	PathCheckTimeout  = 3 * time.Second
+	// ConnectInterval is how often a member tests a new connection to another member, or repeats a refused one.
+	ConnectInterval = 15 * time.Second
 	// ContactLateness is how long after its timeout a failed contact may end, and still count as evidence against the partner.
 	ContactLateness = 300 * time.Millisecond
 )

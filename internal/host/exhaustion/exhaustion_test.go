@@ -83,3 +83,11 @@ func TestMissingIPv6IsNoLackOfPorts(t *testing.T) {
 		t.Errorf("NoPorts(%v) = %t, want false for %v", err, NoPorts(err), syscall.EADDRNOTAVAIL)
 	}
 }
+
+func TestDescriptorBudgetLeavesAReserve(t *testing.T) {
+	for limit, want := range map[Descriptors]int{256: 32, 1024: 128, 262144: 200} {
+		if got := int(limit) - limit.ForServers() - ports*limit.ForPort(); got != want {
+			t.Errorf("with a limit of %d, full pools and ports leave %d descriptors, want %d", limit, got, want)
+		}
+	}
+}

@@ -5,23 +5,36 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
 )
 
 // Listener is a net.Listener that takes a Limiter slot for each connection that it accepts.
 type Listener struct {
 	net.Listener
 	limiter  *Limiter
-	admitted chan struct{} // semaphore with one element for each open connection that passed TryAdmit
+	limits   Limits
+	admitted atomic.Int64 // number of open connections that passed TryAdmit
 	closed   context.Context
 	close    context.CancelFunc
 }
 
 // Listen returns a Listener that limits the half-open connections accepted by l. A connection holds its slot
-// until it is closed or admitted.
+// until it is closed or admitted. The limits shrink to the port's share of the process's file descriptors.
 func Listen(l net.Listener, limits Limits) *Listener {
-	b := &Listener{Listener: l, limiter: New(limits), admitted: make(chan struct{}, limits.MaxAdmitted)}
+	b := &Listener{Listener: l, limiter: New(limits), limits: limits}
 	b.closed, b.close = context.WithCancel(context.Background())
 	return b
+}
+
+// currentLimits returns the limits, reduced in proportion if they exceed the port's share of the file descriptors.
+func (l *Listener) currentLimits() Limits {
+	limits, share := l.limits, exhaustion.DescriptorBudget().ForPort()
+	if total := limits.Max + limits.MaxAdmitted; total > share {
+		limits.Max = max(limits.Max*share/total, 1)
+		limits.MaxAdmitted = min(limits.MaxAdmitted, max(share-limits.Max, 1))
+	}
+	return limits
 }
 
 // Accept waits for a connection and for a free slot, and returns a *Conn.
@@ -31,7 +44,8 @@ func (l *Listener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		c := &Conn{Conn: conn, admitted: l.admitted}
+		l.limiter.Resize(l.currentLimits())
+		c := &Conn{Conn: conn, listener: l}
 		c.slot = l.limiter.NewSlot(AddrOf(conn.RemoteAddr()), func(error) { _ = conn.Close() })
 		if l.limiter.Enter(l.closed, c.slot) == nil {
 			return c, nil
@@ -54,7 +68,7 @@ type Conn struct {
 	spoke       atomic.Bool
 	releaseOnce sync.Once
 
-	admitted chan struct{} // the Listener's semaphore
+	listener *Listener
 	mu       struct {
 		sync.Mutex
 		counted, closed bool // counted is true if TryAdmit has succeeded
@@ -80,11 +94,10 @@ func (c *Conn) TryAdmit() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.mu.counted && !c.mu.closed {
-		select {
-		case c.admitted <- struct{}{}:
-			c.mu.counted = true
+		if c.mu.counted = c.listener.admitted.Add(1) <= int64(c.listener.currentLimits().MaxAdmitted); c.mu.counted {
 			c.Admit()
-		default:
+		} else {
+			c.listener.admitted.Add(-1)
 		}
 	}
 	return c.mu.counted
@@ -94,7 +107,7 @@ func (c *Conn) TryAdmit() bool {
 func (c *Conn) Close() error {
 	c.mu.Lock()
 	if c.mu.counted && !c.mu.closed {
-		<-c.admitted
+		c.listener.admitted.Add(-1)
 	}
 	c.mu.closed = true
 	c.mu.Unlock()

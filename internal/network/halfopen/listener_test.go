@@ -1,10 +1,14 @@
 package halfopen
 
 import (
+	"errors"
 	"io"
 	"net"
+	"syscall"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion/exhaustiontest"
 )
 
 // TestListenerLetsInWhoSpeaks checks that silent connections are evicted for a client that sends data, and
@@ -77,5 +81,45 @@ func TestListenerLetsInWhoSpeaks(t *testing.T) {
 	}
 	if err := <-served; err == nil {
 		t.Error("Accept goes on")
+	}
+}
+
+// TestListenerKeepsToItsShare lowers the limit on open files to 1,024 while the listeners are open.
+func TestListenerKeepsToItsShare(t *testing.T) {
+	for _, limits := range []Limits{{Max: 256}, {Max: 64, MaxAdmitted: 256}} {
+		port, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		l := Listen(port, limits)
+		defer l.Close()
+		err = exhaustiontest.KeepingLimit(t, func() error {
+			var files syscall.Rlimit
+			err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files)
+			files.Cur = 1024
+			if err = errors.Join(err, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &files)); err != nil {
+				return err
+			}
+			for range 30 {
+				client, err := net.Dial("tcp", port.Addr().String())
+				if err != nil {
+					return err
+				}
+				defer client.Close()
+				conn, err := l.Accept()
+				if err != nil {
+					return err
+				}
+				defer conn.Close()
+				conn.(*Conn).TryAdmit()
+			}
+			if open := l.limiter.Count() + int(l.admitted.Load()); open != 25 {
+				t.Errorf("with %+v, %d connections are open, want 25", limits, open)
+			}
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
 }

@@ -135,6 +135,7 @@ var provoke = map[string]func(*situation){
 	"connections_blocked":  blockLink(cluster.RejectedConnection),
 	"large_packets_lost":   blockLink(cluster.LargePackets),
 	"no_free_ports":        blockLink(cluster.LocalPorts),
+	"few_descriptors":      func(s *situation) { s.h2.NoDescriptors = time.Hour },
 	"members_not_admitted": func(s *situation) { s.h2.HBAFault = mark },
 	"earlier_init":         func(s *situation) { s.h2.EarlierSetUp = mark },
 	"open_access": func(s *situation) {

@@ -31,6 +31,7 @@ func (m *member) completeReport(r *cluster.Report) {
 	r.Site, r.OpenKeys = m.running().Site, m.openKeys()
 	r.BootFault = *cmp.Or(m.bootFault.Load(), new(""))
 	m.reportShared(r)
+	m.reportDescriptors(r)
 	if m.cut != nil {
 		m.cut.Report(r)
 	}

@@ -103,6 +103,8 @@ type member struct {
 	networks               hostNetworks
 	earlierAccess          atomic.Bool           // true during step 1 of earlier_access.go
 	obstacles              lasting[vip.Obstacle] // written by watchObstacles
+	noDescriptors          shortage
+	fewDescriptors         shortage
 	notifyFailures         logthrottle.Throttle
 	changes                notify.Notifier      // notified when the cluster state or the lease changes
 	registry               *prometheus.Registry // metrics of the process
