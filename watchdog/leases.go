@@ -138,6 +138,7 @@ func (w *Watchdog) report() cluster.Report {
 	if r.Leaderless = r.Up; w.readyAt.Load() != nil {
 		r.Leaderless = max(r.Up-time.Since(*w.readyAt.Load()), 0)
 	}
+	w.suspectHosts(&r)
 	r.MemberLinks, r.Silences = w.Links(), w.reportedSilences()
 	keys := map[string]string{"watchdog.lease": w.timers.Lease().String()}
 	if w.config().partnerOf(w.deps.Name) != nil {

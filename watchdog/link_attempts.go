@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/network/dialfault"
 	"github.com/pgproxy/pgproxy/internal/network/hostnames"
@@ -17,7 +18,8 @@ import (
 // a member that kept trying would lock itself out for good. These rules ration the attempts on each link:
 //
 //  1. Every attempt shows whether new connections pass. The check of the path connects only after timing.ConnectInterval
-//     without one, or if it needs a connection. It makes at most three attempts in 30 s, unless the link is lost and returns.
+//     without one, if it needs a connection, or if another port of that host fails. It makes at most three attempts
+//     in 30 s, unless the link is lost and returns.
 //  2. After a refusal, Raft, the calls and the pings share one attempt in each timing.ConnectInterval. The others get the
 //     same error without a packet. A refused check of the path delays none of them.
 //  3. Rule 2 waits for refusalPatience, so that a firewall's reload costs no more than its own duration. It does not wait
@@ -34,9 +36,10 @@ const (
 
 // attempts describes the attempts to connect on one link.
 type attempts struct {
-	checkedAt  time.Time // start of the last attempt of checkPath
-	repeatedAt time.Time // start of the last such attempt that came before its turn
-	dialedAt   time.Time // start of the last other attempt
+	checkedAt   time.Time // start of the last attempt of checkPath
+	repeatedAt  time.Time // start of the last such attempt that came before its turn
+	suspectedAt time.Time // when another port of the member's host was last seen to admit no connection
+	dialedAt    time.Time // start of the last other attempt
 
 	refusal      error // the error of the last attempt if it was turned away, or nil
 	refusedSince time.Time
@@ -149,17 +152,39 @@ func (ls *links) beginCheck(k *link, connected bool) bool {
 	// The links take turns, so that a host that cannot connect at all finds that out sooner.
 	hasTurn := idle >= interval && now.Sub(ls.mu.checkedAt) >= interval/time.Duration(max(len(ls.mu.all), 1)) || idle >= interval*3/2
 	unconfirmed := b.Lasted(confirmAfter) && b.For < interval
+	suspected := now.Sub(k.suspectedAt) < timing.PathCheckInterval && !k.connections.Failing()
 	switch {
 	case k.paused(now):
 		return false
 	case returned || needsConn || hasTurn:
-	case (!connected || unconfirmed) && now.Sub(k.repeatedAt) >= 2*interval:
+	case (!connected || unconfirmed || suspected) && now.Sub(k.repeatedAt) >= 2*interval:
 		k.repeatedAt = now
 	default:
 		return false
 	}
 	k.checkedAt, ls.mu.checkedAt = now, now
 	return true
+}
+
+// suspectHosts brings forward the checks of the hosts whose virtual IP or server admits no connection according to r. The
+// leader would otherwise give a virtual IP back to such a host before the checks have had their turn.
+func (w *Watchdog) suspectHosts(r *cluster.Report) {
+	var hosts []string
+	for _, u := range r.Unreached {
+		hosts = append(hosts, u.Holder)
+	}
+	for _, b := range w.State().Backends {
+		if r.ConnectionsTo(&b).Lasted(0) {
+			hosts = append(hosts, b.Agent)
+		}
+	}
+	w.links.mu.Lock()
+	defer w.links.mu.Unlock()
+	for _, k := range w.links.mu.all {
+		if slices.Contains(hosts, k.member) {
+			k.suspectedAt = time.Now()
+		}
+	}
 }
 
 // calledBy applies rule 4 to a member that has opened a connection. A link whose pings pass shows that the member has not restarted.

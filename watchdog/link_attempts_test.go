@@ -204,3 +204,21 @@ func TestBriefRefusalCausesNoPause(t *testing.T) {
 		conn.Close()
 	})
 }
+
+func TestUnreachedAddressBringsTheCheckForward(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, leader, f := behindFirewall(t)
+		holder, since := g.followers(leader)[0], time.Now()
+		g.until("a check has just passed", func() bool {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			return slices.ContainsFunc(f.attempts[[2]string{leader.name, holder.name + ":9000"}], since.Before)
+		})
+		f.rejects.Store(&holder.name)
+		leader.report.Store(&cluster.Report{Unreached: []cluster.Unreached{{Holder: holder.name, For: time.Second}}})
+		time.Sleep(3 * time.Second)
+		if b := leader.blockageTo(holder); !b.Lasted(0) {
+			t.Errorf("after 3 s, the blockage is %+v, want a lasting one", b)
+		}
+	})
+}
