@@ -117,13 +117,10 @@ func (c *checkCommand) Run(ctx context.Context) error {
 		text += describeDifferences(running, f.Config)
 		notices, notes = versionsFirst(append(notices, running.Notices...)), running.Notes
 	}
-	if err == nil {
-		notes = append(notes, member.SynchronousNotes(f.Config, running)...)
-	}
 	if open := member.EarlierSetUp(f.Config, c.ConfigFile); open != "" {
 		notes = append(notes, diagnosis.EarlierInit(open))
 	}
-	notes = append(notes, plannedChangeNotes(f.Config, running)...)
+	notes = append(notes, upgradeNotes(f.Config, running)...)
 	if c.Servers {
 		notices = versionsFirst(append(notices, member.CheckServers(ctx, f.Config, running != nil, c.Timeout)...))
 	}

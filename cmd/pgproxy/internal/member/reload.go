@@ -424,9 +424,6 @@ func (m *member) runningConfig() pcp.Running {
 	for _, f := range diagnosis.OpenAccess(m.sharedDocument(), m.openKeys()) {
 		r.Notes = append(r.Notes, f.Text)
 	}
-	if m.main.watchdog.State().Format < cluster.Release160 {
-		r.Notes = append(r.Notes, SynchronousNotes(m.running().Config, nil)...)
-	}
 	if m.agent != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout/2)
 		defer cancel()

@@ -9,14 +9,17 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// plannedChangeNotes tells an operator who upgrades how release 1.6.0 changes switchovers. The notes end once the running
+// upgradeNotes tells an operator who upgrades how release 1.6.0 changes commits and switchovers. The notes end once the running
 // member, which may be nil, shows that all members have that release. A host on which pgproxy has never run gets none.
-func plannedChangeNotes(c *configs.Config, running *pcp.Running) (notes []string) {
+func upgradeNotes(c *configs.Config, running *pcp.Running) (notes []string) {
 	streams := c.Failover.Mode == failover.ModeManaged && c.Agent != nil && c.Agent.Storage == nil
 	stored, _ := os.ReadDir(c.DataDir) // It does not exist before the first start.
 	upgrades := running == nil && len(stored) > 0 || running != nil && running.Format < cluster.Release160
 	if !streams || !upgrades {
 		return nil
+	}
+	if c.Failover.AutoSynchronous() {
+		notes = synchronousNotes(c)
 	}
 	notes = append(notes, "since 1.6.0, promote and leave refuse to empty unlogged tables without --lose-unlogged, and restart keeps the primary if such a table has rows")
 	if c.Failover.LogicalSlots != cluster.SlotsOff {
@@ -25,6 +28,21 @@ func plannedChangeNotes(c *configs.Config, running *pcp.Running) (notes []string
 	if c.Failover.LogicalSlots == "" {
 		notes = append(notes, "with PostgreSQL 17 or later, pgproxy protects every logical slot once all members run 1.6.0: the consumer of a slot without "+
 			"the failover flag has to reconnect once, and the standbys get hot_standby_feedback = on; failover.logical_slots: flagged leaves such slots alone")
+	}
+	return notes
+}
+
+// synchronousNotes describes what failover.synchronous: auto changes.
+func synchronousNotes(c *configs.Config) []string {
+	notes := []string{
+		"failover.synchronous is auto, the default since 1.6.0: once all members run 1.6.0 or later and a standby has caught up, commits wait for a standby, " +
+			"so that a failover loses none; to keep asynchronous replication, run pgproxy config set failover.synchronous=off",
+		"each commit then costs a round trip and a flush on the nearest standby, however far away that is, and waits behind large batches; " +
+			"two failures in a row can need an operator, and each standby's application_name gets a suffix",
+	}
+	if c.Site != "" && c.Failover.ConfirmsAtAnySite() {
+		notes = append(notes, "the loss of the primary's site then waits for an operator, unless commits are stored at another site; "+
+			"to require that, run pgproxy config set failover.synchronous_site=other")
 	}
 	return notes
 }

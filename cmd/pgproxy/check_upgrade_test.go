@@ -12,11 +12,11 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-func TestPlannedChangeNotes(t *testing.T) {
+func TestUpgradeNotes(t *testing.T) {
 	const all = "--lose-unlogged --lose-slots reconnect hot_standby_feedback"
 	topics := regexp.MustCompile(strings.ReplaceAll(all, " ", "|"))
 	fresh := &configs.Config{DataDir: t.TempDir(), Failover: failover.Config{Mode: failover.ModeManaged}, Agent: new(agent.Config)}
-	if notes := plannedChangeNotes(fresh, nil); notes != nil {
+	if notes := upgradeNotes(fresh, nil); notes != nil {
 		t.Errorf("a new host gets the notes %q, want none", notes)
 	}
 	used := writeFiles(t, map[string]string{"raft.db": ""})
@@ -35,8 +35,30 @@ func TestPlannedChangeNotes(t *testing.T) {
 		"pgproxy promotes no server": {failover.ModeExternal, "", nil, ""},
 	} {
 		c := &configs.Config{DataDir: used, Failover: failover.Config{Mode: tt.mode, LogicalSlots: tt.slots}, Agent: new(agent.Config)}
-		notes := strings.Join(plannedChangeNotes(c, tt.running), "\n")
+		notes := strings.Join(upgradeNotes(c, tt.running), "\n")
 		if got := strings.Join(topics.FindAllString(notes, -1), " "); got != tt.want {
+			t.Errorf("%s: the notes name %q, want %q:\n%s", name, got, tt.want, notes)
+		}
+	}
+}
+
+func TestUpgradeNotesOnCommits(t *testing.T) {
+	topics := regexp.MustCompile(`synchronous=off|round trip|suffix|synchronous_site=other`)
+	used := writeFiles(t, map[string]string{"raft.db": ""})
+	for name, tt := range map[string]struct {
+		change func(*configs.Config)
+		want   string
+	}{
+		"the defaults":          {func(*configs.Config) {}, "synchronous=off, round trip, suffix"},
+		"sites":                 {func(c *configs.Config) { c.Site = "east" }, "synchronous=off, round trip, suffix, synchronous_site=other"},
+		"another site confirms": {func(c *configs.Config) { c.Site, c.Failover.SynchronousSite = "east", failover.SiteOther }, "synchronous=off, round trip, suffix"},
+		"the key is off":        {func(c *configs.Config) { c.Failover.Synchronous = failover.SynchronousOff }, ""},
+		"only a pooler":         {func(c *configs.Config) { c.Agent = nil }, ""},
+	} {
+		c := &configs.Config{DataDir: used, Failover: failover.Default(), Agent: new(agent.Config)}
+		tt.change(c)
+		notes := strings.Join(upgradeNotes(c, &pcp.Running{}), "\n")
+		if got := strings.Join(topics.FindAllString(notes, -1), ", "); got != tt.want {
 			t.Errorf("%s: the notes name %q, want %q:\n%s", name, got, tt.want, notes)
 		}
 	}
