@@ -40,6 +40,7 @@ func TestCheckLogins(t *testing.T) {
 		"pgproxy.yaml": fmt.Sprintf(`backends: [{name: h1, address: %q}, {name: h2, address: %q}]
 monitor: {user: %s, password_file: monitor}
 auth: {user_file: users, password_file: pgpass}
+listen: {address: "127.0.0.1:9999"}
 backend_tls: {mode: disable}
 pcp: {unix_socket: pcp.sock}
 routes:

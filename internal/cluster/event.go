@@ -241,7 +241,7 @@ func (k *EventKind) UnmarshalText(text []byte) error {
 // Text returns the description of the event for operators. It does not include the name of the backend.
 func (e Event) Text() string {
 	if e.Kind == EventNodeStopped && e.Detail != "" {
-		return "stopped for the " + e.Detail
+		return cause.Fill("stopped for the %s", e.Detail, "stopped")
 	}
 	if e.Reason = e.Why(); e.Kind == EventTrouble {
 		e.Detail = e.Cause.Or(e.Detail)

@@ -260,7 +260,7 @@ func TestWithoutJavaScript(t *testing.T) {
 		}
 	}
 	until("<pre>primary h1 since")
-	f.apply(cluster.Command{Kind: cluster.KindPause, Reason: "ordered by <script>alert(1)</script>"})
+	f.apply(cluster.Command{Kind: cluster.KindPause, Reason: "the disk of /<script>alert(1)</script> is full"})
 	until("&lt;script&gt;alert(1)")
 	f.cut.Store(true)
 	until("h1 HAS NO MAJORITY")

@@ -243,7 +243,8 @@ func sources(t *testing.T) string {
 // TestDocumentedConfigurationLoads checks that the example configuration in docs/installation-by-hand.md parses without
 // errors or warnings, both alone and combined with the documented fragments for a witness and for systemctl.
 func TestDocumentedConfigurationLoads(t *testing.T) {
-	doc := readFile(t, root+"/docs/installation-by-hand.md") + readFile(t, root+"/docs/start-stop.md")
+	doc, _, _ := strings.Cut(readFile(t, root+"/docs/installation-by-hand.md"), "\n## A pooler by hand\n") // see TestPoolerConfigurationLoads
+	doc += readFile(t, root+"/docs/start-stop.md")
 	blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(doc, -1)
 	if len(blocks) != 3 {
 		t.Fatalf("%d yaml blocks in docs/installation-by-hand.md and docs/start-stop.md, want the three hosts, the witness and the commands of systemctl", len(blocks))
