@@ -61,7 +61,7 @@ func (e *edit) beginRestore(b *Backend, c Command) error {
 		return fmt.Errorf("%s is detached: attach it, or run the command on another host", b.Name)
 	case b.Rebuild || b.Recovery != nil:
 		return fmt.Errorf("%s has not been rebuilt yet%s", b.Name, byHand)
-	case e.Upgrade != nil && e.Upgrade.awaitsRebuild():
+	case e.Upgrade != nil && e.Upgrade.AwaitsRebuild():
 		return errors.New("a server has not been rebuilt since the major upgrade" + byHand)
 	}
 	e.addEvent(Event{Kind: EventRestoreBegins, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})

@@ -44,8 +44,8 @@ type Upgrade struct {
 	LinkMarked bool   `json:"link_marked,omitempty"`
 }
 
-// awaitsRebuild reports whether the first standby, or a primary that was set aside, has yet to be rebuilt.
-func (u *Upgrade) awaitsRebuild() bool { return u.Old != nil || u.SetAside != "" }
+// AwaitsRebuild reports whether the first standby, or a primary that was set aside, has yet to be rebuilt.
+func (u *Upgrade) AwaitsRebuild() bool { return u.Old != nil || u.SetAside != "" }
 
 // Conversion is an agent's report that PhaseConvert has ended on its host.
 type Conversion struct {

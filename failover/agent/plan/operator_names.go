@@ -30,8 +30,8 @@ func (v GuaranteeView) OperatorNames() string {
 }
 
 // Receivers returns the application_names that the operator's value lets confirm commits, and that belong to no backend.
-// A name without a connection counts only while a standby streams. Otherwise a list that a major upgrade or a restore
-// has uncovered would keep pgproxy from relieving the commits.
+// A name without a connection counts too, because its receiver may be reconnecting. The exception is a list that pgproxy
+// had replaced before a major upgrade, and that would otherwise block all commits after it.
 func (v GuaranteeView) Receivers() (all []string) {
 	list, err := cluster.ParseSyncNames(v.OperatorNames())
 	if err != nil || list.Num == 0 {
@@ -42,7 +42,7 @@ func (v GuaranteeView) Receivers() (all []string) {
 			all = append(all, s.Name)
 		}
 	}
-	if len(v.Followers()) > 0 {
+	if u := v.State.Upgrade; u == nil || !u.AwaitsRebuild() {
 		all = append(all, list.Names...)
 	}
 	slices.Sort(all)

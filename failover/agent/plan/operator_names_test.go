@@ -71,7 +71,7 @@ func TestReceivers(t *testing.T) {
 		{"barman", []Sender{barman}, "[barman]"},
 		{"barman", []Sender{h2, barman}, "[barman]"},
 		{"2 (H2, barman)", []Sender{h2}, "[barman]"},
-		{"barman", nil, "[]"},
+		{"barman", nil, "[barman]"},
 		{"*", []Sender{h2, barman}, "[barman]"},
 		{"*", []Sender{h2, {Name: "pg_basebackup", Priority: 1}}, "[]"},
 		{"h1, h2", []Sender{h2, {Name: "barman", Flush: 100}}, "[]"},
@@ -82,6 +82,12 @@ func TestReceivers(t *testing.T) {
 		if got := fmt.Sprint(v.Receivers()); got != c.want {
 			t.Errorf("with %q and %+v, Receivers() = %s, want %s", c.list, c.senders, got, c.want)
 		}
+	}
+	v := autoView()
+	v.State.Guarantee, v.Own, v.Setting, v.Senders = nil, false, "former_standby", nil
+	v.State.Upgrade = &cluster.Upgrade{Committed: true, Old: &cluster.OldVersion{}}
+	if got := v.Receivers(); len(got) > 0 {
+		t.Errorf("after a major upgrade, Receivers() = %s, want none", got)
 	}
 }
 

@@ -183,7 +183,7 @@ func (c *Init) plan(ctx context.Context, first firstHost, server *host.Server, d
 	}
 	if names := found.Settings["synchronous_standby_names"]; names != "" && d.cfg.Failover.Synchronous.Required() {
 		write.Details = append(write.Details, fmt.Sprintf("WARNING: failover.synchronous replaces the server's synchronous_standby_names (%s), "+
-			"but has no effect while a receiver outside the cluster confirms commits", names))
+			"but has no effect while that lists a receiver outside the cluster", names))
 	}
 	plan.Add(server.HandOver(a.file), write, host.StartService(awaitPrimary))
 	agentLeavesUnit := d.cfg.Failover.Mode == failover.ModeManaged && d.cfg.Agent.StartCommand == ""
