@@ -167,7 +167,7 @@ func (p *pass) knownWALEnds() []cluster.KnownLog {
 	for i := range p.state.Backends {
 		name := p.state.Backends[i].Name
 		end, pace := p.in.Known.Logs[name].End, p.in.Known.Pace
-		if written := cluster.LSN(maxLagSeconds * pace.Second); p.state.Sync.Method == cluster.SyncNone && pace.Backend == name && written > maxLag {
+		if written := cluster.LSN(maxLagSeconds * pace.Second); p.state.LimitsLoss() && pace.Backend == name && written > maxLag {
 			end = max(end, written) - written
 		}
 		if end > 0 {
@@ -190,7 +190,7 @@ const maxLagSeconds = 3
 // tolerated. No lag behind the lost primary old is tolerated if it was shut down cleanly and can be restarted
 // (canStart), because a restart loses nothing.
 func (p *pass) excessiveLag(best candidate, reported []candidate, old *cluster.Backend, canStart bool) (why string, most uint64) {
-	if p.state.Sync.Method != cluster.SyncNone || p.acceptedStandby() != "" {
+	if !p.state.LimitsLoss() || p.acceptedStandby() != "" {
 		// The lag does not matter. With synchronous replication, choose has verified that best has all
 		// acknowledged commits. Otherwise an operator has accepted the loss.
 		return "", 0

@@ -107,10 +107,17 @@ func (s *State) MayLack(end LSN) (span time.Duration, known bool) {
 	return (c.Until + unrecorded - first + time.Second - 1).Truncate(time.Second), true
 }
 
+// LimitsLoss reports whether a failover may give up commits, and must therefore bound that loss. With failover.synchronous:
+// auto, that includes a primary whose settings exempt commits from the wait, because its owner has chosen no stricter rule.
+func (s *State) LimitsLoss() bool {
+	primary, g := s.Backend(s.LastPrimary()), s.Guarantee
+	return s.Sync.Method == SyncNone || g != nil && g.Rule.Auto && primary != nil && s.weakened(primary)
+}
+
 // BeyondMaxLoss returns the reason why failover.max_loss forbids the promotion of a standby whose WAL ends at end, or
 // nil. With synchronous replication or a DRBD disk, other rules decide.
 func (s *State) BeyondMaxLoss(standby string, end LSN) *cause.Cause {
-	if s.Sync.Method != SyncNone || s.OnDisk(s.LastPrimary()) || standby == s.LastPrimary() {
+	if !s.LimitsLoss() || s.OnDisk(s.LastPrimary()) || standby == s.LastPrimary() {
 		return nil
 	}
 	if span, _ := s.MayLack(end); span == anyAge {

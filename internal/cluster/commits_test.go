@@ -137,6 +137,29 @@ func TestCommitsBeforeTheRecordHaveAnyAge(t *testing.T) {
 	r.expect("after the standby has caught up", 0, 0)
 }
 
+func TestMaxLossCoversCommitsThatDoNotWait(t *testing.T) {
+	r := newRecorder(t)
+	r.state.Marks.Commits, r.flushed = nil, 50
+	r.pass(timing.MarksInterval)
+	r.state.Sync = Sync{Method: SyncAny, Num: 1, Standbys: []string{"h2"}}
+	exempt := []Problem{{Kind: ProblemDurability, Backend: r.state.Primary}}
+	for name, c := range map[string]struct {
+		guarantee *Guarantee
+		problems  []Problem
+		want      bool
+	}{
+		"auto":                               {&Guarantee{Rule: SyncRule{Auto: true}}, nil, false},
+		"auto with synchronous_commit = off": {&Guarantee{Rule: SyncRule{Auto: true}}, exempt, true},
+		"on with synchronous_commit = off":   {&Guarantee{}, exempt, false},
+		"the operator's own list":            {nil, exempt, false},
+	} {
+		r.state.Guarantee, r.state.Problems = c.guarantee, c.problems
+		if why := r.state.BeyondMaxLoss("h2", r.flushed); (why != nil) != c.want {
+			t.Errorf("%s: BeyondMaxLoss = %v, want a reason: %t", name, why, c.want)
+		}
+	}
+}
+
 func TestOutageIsNoCommit(t *testing.T) {
 	r := newRecorder(t)
 	r.commit() // No probe sees this one before the crash.
