@@ -41,7 +41,8 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 		return fmt.Errorf("promote: %w", err)
 	}
 	a.archive.MarkOldSegmentsDone()
-	if chosen := t.state.Operation.Chosen; chosen != nil {
+	// With auto, the new primary returns to the operator's list at once, so that list must not wait for the server itself.
+	if chosen := t.state.Operation.Chosen; chosen != nil && (!chosen.Rule.Auto || !a.synchronous.HasOperatorNames()) {
 		// Promote even if the command line prevents setting synchronous_standby_names. A primary without the
 		// chosen synchronous standbys is better than no primary.
 		if err := a.synchronous.SetNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, synchronous.ErrCommandLine) {

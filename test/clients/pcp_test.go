@@ -53,6 +53,7 @@ func TestPgpoolPrograms(t *testing.T) {
 	}
 	in, err := installation.Start(t.Context(), programs, rig.Options{
 		Servers: 2, Witness: true, PCPKeys: fmt.Sprintf("pgpool: {listen: '127.0.0.1:9897', users_file: %s}", users),
+		Sections: "failover: {synchronous: off}\n", // pgpool-II finds a standby only by its plain application_name
 	})
 	if err != nil {
 		late.Fatal(t, err)

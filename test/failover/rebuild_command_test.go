@@ -34,6 +34,7 @@ type commandTest struct {
 func TestRebuildCommand(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
+	// With synchronous replication, a missing proof would prevent the promotion, whether or not the server has caught up.
 	in := start(t.Context(), t, rig.Options{Sections: synchronousFailover("off"), Archive: true, Settings: map[string]string{"restore_command": gatedRestore}})
 	// The commands run on h2.
 	r := commandTest{restoreTest{t, in.Cluster, in.Host("h1"), in.Host("h2"), in.Host("h2")}, in.Host("h3")}

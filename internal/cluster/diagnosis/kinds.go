@@ -387,7 +387,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "not_streaming", Public: public.Name,
-		Meaning: "A standby has received no WAL for two minutes. With `failover.synchronous`, it is also reported if it has confirmed none for 13 s.",
+		Meaning: "A standby has received no WAL for two minutes. With synchronous replication, it is also reported if it has confirmed none for 13 s.",
 		Remedy:  "Read that standby's server log.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend does not stream from the primary"},
 	},

@@ -198,7 +198,7 @@ func (c *Chaos) drawStandby(ctx context.Context, r *Run) *rig.Host {
 	drawn := standbys[c.random.IntN(len(standbys))]
 	if c.random.IntN(3) > 0 {
 		for _, h := range standbys {
-			if state, _ := r.Primary.Query(ctx, "SELECT sync_state FROM pg_stat_replication WHERE "+isStandby(h)); state == "sync" {
+			if state, _ := r.Primary.Query(ctx, "SELECT sync_state FROM pg_stat_replication WHERE "+isStandby(h)); state == "sync" || state == "quorum" {
 				return h
 			}
 		}

@@ -84,6 +84,11 @@ func New(deps Deps) *Keeper { return &Keeper{deps: deps} }
 // OwnsNames reports whether pgproxy manages synchronous_standby_names.
 func (k *Keeper) OwnsNames() bool { return disk.Exists(k.deps.Server.StateFile(ownedFile)) }
 
+// HasOperatorNames reports whether the operator had set synchronous_standby_names on this server at the last check.
+func (k *Keeper) HasOperatorNames() bool {
+	return cmp.Or(k.reported.Load(), &syncReport{}).operatorNames
+}
+
 // syncReport is the part of the agent's report that concerns a primary's synchronous replication.
 type syncReport struct {
 	// id identifies the choice of synchronous standbys (cluster.Guarantee) that the primary is known to
@@ -177,10 +182,9 @@ func (k *Keeper) reconcile(ctx context.Context, watch *replicationWatch, managin
 		return err
 	}
 	step := plan.NextGuarantee(v)
-	now := syncReport{id: step.InForce, waiting: step.Waiting, known: v.Primary}
+	now := syncReport{id: step.InForce, waiting: step.Waiting, known: v.Primary, operatorNames: v.OperatorNames() != ""}
 	if v.Primary {
 		now.followers, now.stalled, now.renamed = v.Followers(), v.StalledStandbys(), v.Renamed()
-		now.operatorNames = v.OperatorNames() != ""
 	}
 	if v.Primary && v.State.Guarantee == nil {
 		now.caughtUp, now.receivers = v.CaughtUp(watch.recentWAL(flushed, time.Now())), v.Receivers()
