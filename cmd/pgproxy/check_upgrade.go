@@ -3,23 +3,29 @@ package main
 import (
 	"os"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
-// upgradeNotes tells an operator who upgrades how release 1.6.0 changes commits and switchovers. The notes end once the running
+// upgradeNotes tells an operator who upgrades how release 1.6.0 changes access, commits and switchovers. The notes end once the running
 // member, which may be nil, shows that all members have that release. A host on which pgproxy has never run gets none.
 func upgradeNotes(c *configs.Config, running *pcp.Running) (notes []string) {
 	streams := c.Failover.Mode == failover.ModeManaged && c.Agent != nil && c.Agent.Storage == nil
 	stored, _ := os.ReadDir(c.DataDir) // It does not exist before the first start.
 	upgrades := running == nil && len(stored) > 0 || running != nil && running.Format < cluster.Release160
+	// A running member of 1.6.0, which reports its format level, has its own note on the networks.
+	if upgrades && (running == nil || running.Format == 0) && member.FromEarlierRelease(c.DataDir) && (c.Auth.Networks == "" || c.Metrics.Networks == "") {
+		notes = append(notes, "since 1.6.0, the built-in rules and the status port admit only the members' networks, but the upgrade keeps them open to "+
+			"every address; afterward, narrow that with pgproxy config set 'auth.networks=[NETWORK, ...]' 'metrics.networks=[NETWORK, ...]'")
+	}
 	if !streams || !upgrades {
-		return nil
+		return notes
 	}
 	if c.Failover.AutoSynchronous() {
-		notes = synchronousNotes(c)
+		notes = append(notes, synchronousNotes(c)...)
 	}
 	notes = append(notes, "since 1.6.0, promote and leave refuse to empty unlogged tables without --lose-unlogged, and restart keeps the primary if such a table has rows")
 	if c.Failover.LogicalSlots != cluster.SlotsOff {

@@ -63,3 +63,22 @@ func TestUpgradeNotesOnCommits(t *testing.T) {
 		}
 	}
 }
+
+func TestUpgradeNotesOnNetworks(t *testing.T) {
+	for name, tt := range map[string]struct {
+		files   map[string]string
+		running *pcp.Running
+		want    bool
+	}{
+		"a stopped pooler of 1.5.0":  {map[string]string{"raft.db": ""}, nil, true},
+		"a running one":              {map[string]string{"raft.db": ""}, &pcp.Running{}, true},
+		"the member has its own":     {map[string]string{"raft.db": ""}, &pcp.Running{Format: cluster.Release150}, false},
+		"a stopped pooler of 1.6.0":  {map[string]string{"raft.db": "", "own_networks": ""}, nil, false},
+		"pgproxy has never run here": {nil, nil, false},
+	} {
+		notes := strings.Join(upgradeNotes(&configs.Config{DataDir: writeFiles(t, tt.files)}, tt.running), "\n")
+		if strings.Contains(notes, "config set 'auth.networks=") != tt.want {
+			t.Errorf("%s: got %q, want the command that narrows the access: %t", name, notes, tt.want)
+		}
+	}
+}

@@ -93,6 +93,24 @@ func (h *HBA) Wider(ctx context.Context, server *HBA, via ConnInfo, counts func(
 	return ConnInfo{}, false
 }
 
+// TrustsOnly returns a connection to database on which the rules admit user without a password, but not other.
+func (h *HBA) TrustsOnly(ctx context.Context, user, other, database string) (ConnInfo, bool) {
+	own, _ := h.interfaces() // Without them, samenet matches nothing.
+	addresses, _, _ := samples(h.entries, own)
+	tries := []ConnInfo{{Local: true}}
+	for _, address := range append(addresses, netip.AddrFrom4([4]byte{127, 0, 0, 1})) {
+		tries = append(tries, ConnInfo{Remote: address}, ConnInfo{Remote: address, TLS: true})
+	}
+	for _, c := range tries {
+		c.Database = database
+		trusts := func(name string) bool { c.User = name; return h.MethodFor(ctx, c) == MethodTrust }
+		if !trusts(other) && trusts(user) {
+			return c, true
+		}
+	}
+	return ConnInfo{}, false
+}
+
 // samples returns the names that the lines have, and addresses on both sides of each edge of their networks and of the given ones.
 func samples(lines []entry, networks []netip.Prefix) (addresses []netip.Addr, users, databases []string) {
 	users, databases = []string{OtherName}, []string{OtherName, OtherName + "_database"}

@@ -193,6 +193,7 @@ func (a *api) testWrongValues(t *testing.T) {
 	for _, value := range []string{
 		"image.repository=", "config.failover.mode=managed", "config.failover.patroni=null", "config.watchdog=x",
 		"config.listen.drain=1m30s", "config.listen.address=127.0.0.1:9999", "config.metrics.listen=",
+		"config.auth.networks=null", "config.metrics.networks=null",
 	} {
 		key, _, _ := strings.Cut(value, "=")
 		if out, err := a.helm("template", chart, image, patroni, "--set="+value).CombinedOutput(); err == nil || !strings.Contains(string(out), key) {

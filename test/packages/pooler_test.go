@@ -121,4 +121,11 @@ func TestPooler(t *testing.T) {
 	if got := server(); got != serverBefore {
 		t.Errorf("the server's files, process and unit are\n%s\nwant\n%s", got, serverBefore)
 	}
+
+	// A pgproxy on another host keeps its password lookup.
+	m.run("cd /; pgproxy setup-sql | sudo -u postgres psql -q")
+	for _, options := range []string{" --monitor-user pooler --yes", " --undo --yes"} {
+		m.run(plain + options)
+		m.sql("postgres", "SET ROLE pgproxy; SELECT rolname FROM pgproxy.user_lookup('app')")
+	}
 }

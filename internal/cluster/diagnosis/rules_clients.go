@@ -47,7 +47,7 @@ func OpenAccess(shared *cluster.Shared, unrecorded []string) []Finding {
 	if keys := shared.OpenKeys(); len(keys) > 0 {
 		detail = "to narrow that, run pgproxy config set '" + strings.Join(keys, "=[NETWORK, ...]' '") + "=[NETWORK, ...]' " + rest
 	} else if keys := slices.Compact(slices.Sorted(slices.Values(unrecorded))); len(keys) > 0 {
-		detail = "once all members are upgraded, pgproxy config set narrows that; until then, set " + strings.Join(keys, " and ") + " in the files of the upgraded ones"
+		detail = "once all members are upgraded, pgproxy config set narrows that; until then, set " + strings.Join(keys, " and ") + " in each member's file when you upgrade it"
 	} else {
 		return nil
 	}

@@ -30,8 +30,13 @@ func hasEarlierAccess(dataDir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dataDir, "raft.db")); errors.Is(err, fs.ErrNotExist) {
 		return false, markOwnNetworks(dataDir)
 	}
+	return FromEarlierRelease(dataDir), nil
+}
+
+// FromEarlierRelease reports whether step 1 is not over for a data_dir that has been used.
+func FromEarlierRelease(dataDir string) bool {
 	_, err := os.Stat(filepath.Join(dataDir, networksFile))
-	return errors.Is(err, fs.ErrNotExist), nil
+	return errors.Is(err, fs.ErrNotExist)
 }
 
 func markOwnNetworks(dataDir string) error {
@@ -113,7 +118,7 @@ func withOpenKeys(doc *cluster.Shared, keys []string) *cluster.Shared {
 // member cannot object itself while it is down.
 func (m *member) checkAccessKeys(doc *cluster.Shared) error {
 	_, values := doc.Current()
-	for _, key := range cluster.AccessKeys {
+	for _, key := range slices.Concat(cluster.AccessKeys, []string{"listen.tls.names"}) {
 		if _, set := values[key]; set && m.earlierAccess.Load() && m.main.watchdog.State().Format < cluster.Release160 {
 			return fmt.Errorf("%s can be shared only after all members have run 1.6.0 together; until then, set it in the file of each upgraded host", key)
 		}

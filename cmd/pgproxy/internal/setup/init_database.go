@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -36,7 +37,9 @@ type serverState struct {
 	SenderHost string            `json:"sender_host"` // host from which a standby streams
 	SystemID   int64             `json:"system_id"`
 
-	FeedbackSet bool `json:"feedback_set"` // a file or the command line sets hot_standby_feedback
+	FeedbackSet bool     `json:"feedback_set"` // a file or the command line sets hot_standby_feedback
+	Superuser   string   `json:"superuser"`    // the role that runs the query
+	LookupRoles []string `json:"lookup_roles"` // roles to which a superuser has granted pgproxy.user_lookup
 }
 
 const serverStateQuery = `SELECT json_build_object(
@@ -47,6 +50,9 @@ const serverStateQuery = `SELECT json_build_object(
   'feedback_set', EXISTS (SELECT FROM pg_file_settings WHERE lower(name) = 'hot_standby_feedback')
     OR EXISTS (SELECT FROM pg_settings WHERE name = 'hot_standby_feedback' AND source = 'command line'),
   'roles', (SELECT json_object_agg(rolname, coalesce(shobj_description(oid, 'pg_authid'), '')) FROM pg_roles),
+  'superuser', current_user,
+  'lookup_roles', ARRAY(SELECT pg_get_userbyid(grantee) FROM pg_proc p JOIN pg_roles r ON r.oid = proowner, aclexplode(proacl)
+    WHERE p.oid = to_regprocedure('pgproxy.user_lookup(text)') AND rolsuper AND grantee NOT IN (0, proowner) ORDER BY 1),
   'md5_roles', ARRAY(SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1),
   'databases', ARRAY(SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate AND datname <> 'template1' AND datconnlimit <> -2 ORDER BY 1),
   'slots', (SELECT count(*) FROM pg_replication_slots),
@@ -70,6 +76,11 @@ func inspectServer(ctx context.Context, s *host.Server) (found serverState, err 
 	return found, nil
 }
 
+// otherMonitors returns the monitor roles of other installations of pgproxy that use this server.
+func (found serverState) otherMonitors(own string) []string {
+	return slices.DeleteFunc(slices.Clone(found.LookupRoles), func(role string) bool { return role == own })
+}
+
 // roleStep returns the step that creates pgproxy's roles. A repeated step chooses new passwords, which is safe
 // because no configuration refers to them yet. mark is the comment that the roles get.
 func (c *Init) roleStep(s *host.Server, found serverState, mark string) (dialog.Step, error) {
@@ -90,6 +101,11 @@ func (c *Init) roleStep(s *host.Server, found serverState, mark string) (dialog.
 		step.Details = append(step.Details, fmt.Sprintf("write the password of %s to %s", r.name, r.file))
 	}
 	step.Details = append(step.Details, grant)
+	var keep string // RolesSQL replaces the function.
+	for _, role := range found.otherMonitors(c.MonitorUser) {
+		step.Details = append(step.Details, "keep the password lookup of "+role+", which another pgproxy may use")
+		keep += fmt.Sprintf("\nGRANT EXECUTE ON FUNCTION pgproxy.user_lookup(text) TO %s;", pgx.Identifier{role}.Sanitize())
+	}
 	step.Do = func(ctx context.Context) error {
 		if err := os.MkdirAll(host.ConfigDirectory, 0o755); err != nil {
 			return err
@@ -105,7 +121,7 @@ func (c *Init) roleStep(s *host.Server, found serverState, mark string) (dialog.
 			}
 			script += fmt.Sprintf("ALTER ROLE %s %s PASSWORD %s;\n", name, r.options, sqlquote.Literal(auth.HashPassword(password)))
 		}
-		_, err := s.SQL(ctx, "postgres", script+"COMMIT;\n"+c.RolesSQL)
+		_, err := s.SQL(ctx, "postgres", script+"COMMIT;\n"+c.RolesSQL+keep)
 		return err
 	}
 	return step, nil

@@ -104,8 +104,9 @@ func withoutVersion(rule auth.Line, closed string) []auth.Line {
 	return []auth.Line{rule}
 }
 
-// checkOwnLogins returns an error if the server's rules would refuse pgproxy's own role at address, and a warning for the plan if
-// they would refuse the logins for some clients. The pooler adds no rule, because that would admit other programs too.
+// checkOwnLogins returns an error if the server's rules would refuse pgproxy's own role at address, or open it to more clients
+// than the superuser. It returns a warning for the plan if they would refuse the logins for some clients.
+// The pooler adds no rule, because that would admit other programs too.
 func checkOwnLogins(ctx context.Context, a *access, address string) ([]string, error) {
 	lines, err := auth.ReadLines(strings.NewReader(a.text), a.file)
 	if err != nil {
@@ -128,10 +129,15 @@ func checkOwnLogins(ctx context.Context, a *access, address string) ([]string, e
 		}
 		return slices.Contains([]auth.Method{auth.MethodSCRAM, auth.MethodTrust}, method)
 	}
+	role := a.cfg.Monitor.User
+	if _, found := rules.TrustsOnly(ctx, role, a.found.Superuser, a.cfg.Monitor.Database); found {
+		return nil, fmt.Errorf("a trust rule would let others log in as the role %s, which can read the password verifiers; add the lines "+
+			"\"local all %[1]s reject\" and \"host all %[1]s all scram-sha-256\" at the top of %s, and reload the server", role, a.file)
+	}
 	advice := fmt.Sprintf("add the line \"host all all %s scram-sha-256\" at the top of %s, and reload the server", netip.PrefixFrom(from, from.BitLen()), a.file)
 	switch {
-	case !works(a.cfg.Monitor.User, a.cfg.Monitor.Database):
-		return nil, fmt.Errorf("the server would refuse the password of the role %s from %s; %s", a.cfg.Monitor.User, from, advice)
+	case !works(role, a.cfg.Monitor.Database):
+		return nil, fmt.Errorf("the server would refuse the password of the role %s from %s; %s", role, from, advice)
 	case !works(auth.OtherName, auth.OtherName+"_database"):
 		return []string{fmt.Sprintf("WARNING: pgproxy logs in for its clients from %s, from where the server admits only some; for the others, %s", from, advice)}, nil
 	}

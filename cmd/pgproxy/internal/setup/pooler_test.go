@@ -43,8 +43,14 @@ func TestPoolerNeedsPasswordsFromLocalhost(t *testing.T) {
 		"host all all 127.0.0.1/32 ident":         "would refuse",
 		"hostssl all all all md5":                 "would refuse",
 		"host all pgproxy all md5":                "WARNING",
+
+		"local all all trust\nhost all all all trust":                              "",
+		"host all postgres all reject\nhost all all 10.0.0.0/24 trust":             "a trust rule",
+		"local all postgres peer\nlocal all all trust\nhost all all localhost md5": "a trust rule",
+
+		"local all pgproxy reject\nhost all pgproxy all scram-sha-256\nlocal all postgres peer\nhost all postgres all md5\nlocal all all trust\nhost all all all trust": "",
 	} {
-		notes, err := checkOwnLogins(t.Context(), &access{text: text, cfg: configs.Default()}, "127.0.0.1:5432")
+		notes, err := checkOwnLogins(t.Context(), &access{text: text, cfg: configs.Default(), found: serverState{Superuser: "postgres"}}, "127.0.0.1:5432")
 		got := strings.Join(notes, "")
 		if err != nil {
 			got = err.Error()

@@ -52,7 +52,7 @@ func (c Pooler) Undo(ctx context.Context) error {
 		return err
 	}})
 	if ownsRole {
-		plan.Add(dropRoleStep(server, found.Databases, role))
+		plan.Add(dropRoleStep(server, found, role))
 	}
 	plan.Add(forgetPoolerStep(written != nil))
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
@@ -62,18 +62,22 @@ func (c Pooler) Undo(ctx context.Context) error {
 	return nil
 }
 
-// dropRoleStep returns the step that reverses roleStep and triggerStep.
-func dropRoleStep(s *host.Server, databases []string, role string) dialog.Step {
+// dropRoleStep returns the step that reverses roleStep and triggerStep. It keeps the objects that another pgproxy uses.
+func dropRoleStep(s *host.Server, found serverState, role string) dialog.Step {
+	title := "Drop the event triggers, the schema pgproxy and the role " + role
+	// Without CASCADE, an object that someone else has put into the schema stops the step.
+	objects := "DROP EVENT TRIGGER IF EXISTS pgproxy_ddl, pgproxy_drop; " +
+		"DROP FUNCTION IF EXISTS pgproxy.notify_ddl(), pgproxy.user_lookup(text); DROP SCHEMA IF EXISTS pgproxy; "
+	if others := found.otherMonitors(role); len(others) > 0 {
+		title, objects = fmt.Sprintf("Drop the role %s, and keep the event triggers and the schema pgproxy for %s", role, strings.Join(others, ", ")), ""
+	}
 	return dialog.Step{
-		Title:   "Drop the event triggers, the schema pgproxy and the role " + role,
-		Details: []string{fmt.Sprintf("%q", databases)},
+		Title:   title,
+		Details: []string{fmt.Sprintf("%q", found.Databases)},
 		Do: func(ctx context.Context) error {
 			name := pgx.Identifier{role}.Sanitize()
-			for _, database := range databases {
-				// Without CASCADE, an object that someone else has put into the schema stops the step.
-				if _, err := s.SQL(ctx, database, "BEGIN; DROP EVENT TRIGGER IF EXISTS pgproxy_ddl, pgproxy_drop; "+
-					"DROP FUNCTION IF EXISTS pgproxy.notify_ddl(), pgproxy.user_lookup(text); DROP SCHEMA IF EXISTS pgproxy; "+
-					"DROP OWNED BY "+name+"; COMMIT"); err != nil {
+			for _, database := range found.Databases {
+				if _, err := s.SQL(ctx, database, "BEGIN; "+objects+"DROP OWNED BY "+name+"; COMMIT"); err != nil {
 					return fmt.Errorf("database %q: %w", database, err)
 				}
 			}

@@ -7,6 +7,11 @@
 {{- fail (printf "remove config.%s, because the pods are independent proxies without permanent storage" .) }}
 {{- end }}
 {{- end }}
+{{- range list "auth" "metrics" }}
+{{- if not (hasKey (get $config . | default dict) "networks") }}
+{{- fail (printf "set config.%s.networks, or upgrade with --reset-then-reuse-values; {all} keeps the access of releases before 1.6.0" .) }}
+{{- end }}
+{{- end }}
 {{- if not (or $config.backends $config.failover.patroni $config.clusters) }}
 {{- fail "set config.backends or config.failover.patroni, as in values-cloudnativepg.yaml and values-patroni.yaml" }}
 {{- end -}}

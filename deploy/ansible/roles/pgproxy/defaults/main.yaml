@@ -32,6 +32,7 @@ pgproxy_repository_key: pgproxy.asc
 pgproxy_version: ""
 
 # Keys of the shared configuration, as for pgproxy config apply. With null, the role leaves it alone.
+# Clients and scrapers outside the hosts' networks need auth.networks and metrics.networks, as in inventory.yaml.
 pgproxy_settings: null
 
 # With true, the role removes the keys that pgproxy_settings lacks, including those from pgproxy config set.
