@@ -4,12 +4,14 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
 // TestUnloggedTables checks what counts as a loss of unlogged data, and that neither a lock nor a closed database hides one.
 func TestUnloggedTables(t *testing.T) {
 	w := newWorld(t, pgtest.Options{})
+	w.hosts["h1"].wait("runs", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary })
 	run := func(database string, statements ...string) {
 		t.Helper()
 		for _, sql := range statements {

@@ -2,6 +2,7 @@ package local
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -22,12 +23,12 @@ const loginTimeout = 10 * time.Second
 // PersistentConn is the agent's long-lived connection to the local server. Keeping it open saves the server a
 // new process for each inspection. It also identifies the process to examine when a query gets no response.
 type PersistentConn struct {
-	open   func(context.Context) (*pgprobe.Conn, error)
-	runCtx context.Context // cancels connection attempts
-	tasks  sync.WaitGroup
+	open  func(context.Context) (*pgprobe.Conn, error)
+	tasks sync.WaitGroup
 
 	mu struct {
 		sync.Mutex
+		runCtx  context.Context // cancels connection attempts; nil before Allow
 		conn    *pgprobe.Conn   // nil before the first login and after close
 		opening *connectAttempt // connection attempt in progress, or nil
 		// connectingSince is when the oldest connection attempt that the server has not answered began. It is
@@ -53,8 +54,12 @@ func (s *Server) openPersistent(ctx context.Context) (*pgprobe.Conn, error) {
 	return pgprobe.Keep(pg, raw, s.cfg.Disconnected), nil
 }
 
-// Allow lets the connection log in until ctx ends. Call it before the first query.
-func (c *PersistentConn) Allow(ctx context.Context) { c.runCtx = ctx }
+// Allow lets the connection log in until ctx ends. An earlier query fails, as when a request reaches a starting member.
+func (c *PersistentConn) Allow(ctx context.Context) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.runCtx = ctx
+}
 
 // connectAttempt is one attempt to open the persistent connection.
 type connectAttempt struct {
@@ -91,14 +96,18 @@ func (c *PersistentConn) Run(ctx context.Context, sql string) ([]*pgconn.Result,
 // reopen waits for a new connection. Concurrent callers share one attempt.
 func (c *PersistentConn) reopen(ctx context.Context) error {
 	c.mu.Lock()
-	o := c.mu.opening
+	o, runCtx := c.mu.opening, c.mu.runCtx
+	if runCtx == nil {
+		c.mu.Unlock()
+		return errors.New("connect to the local server: the agent has not started yet")
+	}
 	if o == nil {
 		o = &connectAttempt{done: make(chan struct{})}
 		c.mu.opening = o
 		if c.mu.connectingSince.IsZero() {
 			c.mu.connectingSince = time.Now()
 		}
-		c.tasks.Go(func() { c.runAttempt(c.runCtx, o) })
+		c.tasks.Go(func() { c.runAttempt(runCtx, o) })
 	}
 	c.mu.Unlock()
 	select {
