@@ -44,7 +44,7 @@
 - package: failover
   function: pass.configsAgree
   operand: '!ok'
-  condition: '!ok || r.Config != p.in.Config'
+  condition: '!ok || r.Config != p.state.FingerprintInEffect(p.in.Config)'
   argument: A missing report has an empty fingerprint, which differs from the leader's. The operand keeps the rule from relying on that.
 - package: failover
   function: pass.observedPrimaries
