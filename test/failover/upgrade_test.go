@@ -86,7 +86,7 @@ func TestUpgradeBecomesProtected(t *testing.T) {
 		w.AwaitWrite(time.Now()) // The stop may cause an election, which is not in question.
 		began = time.Now()
 	})
-	c.await(h1, "events", "only the unique ones confirm commits")
+	c.await(h1, "events", "only the unique names can confirm commits")
 	c.await(h1, "status", "would lose no commit")
 	w.AwaitWrite(time.Now())
 	a, err := w.Account(ctx, h1.QueryApp, began)
