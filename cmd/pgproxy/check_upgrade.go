@@ -45,6 +45,7 @@ func synchronousNotes(c *configs.Config) []string {
 			"so that a failover loses none; to keep asynchronous replication, run pgproxy config set failover.synchronous=off",
 		"each commit then costs a round trip and a flush on the nearest standby, however far away that is, and waits behind large batches; " +
 			"two failures in a row can need an operator, and each standby's application_name gets a suffix",
+		"a backup then contains synchronous_standby_names; a job that restores it without pgproxy must reset that setting before it writes",
 	}
 	if c.Site != "" && c.Failover.ConfirmsAtAnySite() {
 		notes = append(notes, "the loss of the primary's site then waits for an operator, unless commits are stored at another site; "+
