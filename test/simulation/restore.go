@@ -21,6 +21,11 @@ func (s *sim) restoreDisk() {
 	if p == nil || state.Timeline != 1 {
 		return
 	}
+	// Only the recorded position can show a standby's loss (see "Restored snapshots" in docs/failover-details.md). That record
+	// is outdated if no leader has lasted for a while.
+	if mark := state.Marks.Flushed[v.name]; v != p && mark != 0 && mark <= lsn(len(v.log)/2) {
+		return
+	}
 	p.crash()
 	v.crash()
 	s.trace("server %s: restored", v.name)
