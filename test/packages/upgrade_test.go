@@ -99,7 +99,7 @@ func TestUpgradeAlone(t *testing.T) {
 		}
 	}
 	expect("after the upgrade", true)
-	const advice = `pgproxy config set 'auth.networks=\[NETWORK, ...\]' 'metrics.networks=\[NETWORK, ...\]'`
+	const advice = "pgproxy config set .auth.networks=.NETWORK, ..... .metrics.networks=.NETWORK" // a pattern without quotes and brackets
 	m.awaitOutput("pgproxy status", advice)
 	m.awaitOutput("pgproxy check 2>&1", advice)
 	m.run("echo 'pool: {size: 7}' | pgproxy config apply - && systemctl restart pgproxy")
