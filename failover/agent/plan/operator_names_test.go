@@ -39,6 +39,8 @@ func TestAutoYieldsToOperator(t *testing.T) {
 		{"a standby with a copy of the primary's value", standby, "set", ""},
 		{"a standby with the operator's value", func(v *GuaranteeView) { standby(v); v.Setting = "barman" }, "", "barman"},
 		{"pgproxy's value after a reset of the cluster state", ended, "hand back", ""},
+		{"an empty value of pgproxy's without a Guarantee", func(v *GuaranteeView) { v.State.Guarantee, v.Setting = nil, "" }, "hand back", ""},
+		{"ALTER SYSTEM has emptied the operator's value", func(v *GuaranteeView) { ended(v); v.Setting, v.Beneath = "", "barman" }, "", "barman"},
 		{"the operator's value without a Guarantee", func(v *GuaranteeView) { ended(v); v.Setting = "barman" }, "", "barman"},
 		{"pgproxy's value, pasted into postgresql.conf", func(v *GuaranteeView) { ended(v); v.Beneath = v.Setting }, "", autoView().Setting},
 	} {
@@ -88,6 +90,10 @@ func TestReceivers(t *testing.T) {
 	v.State.Upgrade = &cluster.Upgrade{Committed: true, Old: &cluster.OldVersion{}}
 	if got := v.Receivers(); len(got) > 0 {
 		t.Errorf("after a major upgrade, Receivers() = %s, want none", got)
+	}
+	v.State.Upgrade.Old = nil
+	if got := v.Receivers(); len(got) != 1 {
+		t.Errorf("once a standby is rebuilt, Receivers() = %s, want the listed name", got)
 	}
 }
 
