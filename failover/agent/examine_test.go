@@ -2,9 +2,12 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -98,7 +101,7 @@ func TestQuietWALIsReported(t *testing.T) {
 	analyzed := position()
 	w.exec("h1", insertRow)
 	inserted := position()
-	w.do(cluster.Command{Kind: cluster.KindMarks, Marks: &cluster.Marks{Commits: &cluster.Commits{Batches: []cluster.Batch{{End: inserted}}}}})
+	recordCommits(w, inserted)
 	await.Until(t, "the agent has read the WAL", func(context.Context) error {
 		quiet := h1.agent.Local().Quiet
 		if !slices.ContainsFunc(quiet, func(s cluster.Stretch) bool { return s.From < analyzed && analyzed <= s.To && s.To < inserted }) {
@@ -106,4 +109,37 @@ func TestQuietWALIsReported(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// recordCommits records that the WAL up to end may have commits that are a minute old.
+func recordCommits(w *world, end cluster.LSN) {
+	w.do(cluster.Command{Kind: cluster.KindMaxLoss, MaxLoss: time.Minute})
+	commits := &cluster.Commits{Batches: []cluster.Batch{{End: end}}, Seen: time.Minute, Until: time.Minute}
+	w.do(cluster.Command{Kind: cluster.KindMarks, Marks: &cluster.Marks{Commits: commits}})
+}
+
+// TestOpenTransactionIsSent checks that a standby gets the WAL up to the recorded position, although no client commits.
+func TestOpenTransactionIsSent(t *testing.T) {
+	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"autovacuum": "off"}})
+	w.hosts["h2"].waitStreaming("h1")
+	// The background writer's snapshots would flush the WAL too.
+	writer, err := strconv.Atoi(w.value("h1", "SELECT pid::text FROM pg_stat_activity WHERE backend_type = 'background writer'"))
+	if err = errors.Join(err, syscall.Kill(writer, syscall.SIGSTOP)); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = syscall.Kill(writer, syscall.SIGCONT) }()
+	conn, err := w.cluster.Primary().Conn(t.Context(), "postgres", pgtest.Superuser)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(t.Context())
+	if _, err := conn.Exec(t.Context(), "BEGIN; SELECT pg_logical_emit_message(true, 'open', 'row')"); err != nil {
+		t.Fatal(err)
+	}
+	inserted, err := cluster.ParseLSN(w.value("h1", "SELECT pg_current_wal_insert_lsn()::text"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	recordCommits(w, inserted)
+	w.hosts["h2"].waitTrue(fmt.Sprintf("SELECT pg_last_wal_receive_lsn() >= '%v'", inserted))
 }

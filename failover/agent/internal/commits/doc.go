@@ -5,5 +5,5 @@
 // application's unless all its records are known to be harmless.
 //
 //	goroutine   owner of                       fed by    ends when
-//	Keeper.Run  the stretches that it has read  a timer   ctx ends
+//	Keeper.Run  a Reading for each standby      a timer   ctx ends
 package commits

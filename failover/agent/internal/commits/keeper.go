@@ -1,8 +1,9 @@
 package commits
 
 import (
+	"cmp"
 	"context"
-	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"sync/atomic"
@@ -14,9 +15,14 @@ import (
 )
 
 const (
-	lookInterval = 2 * time.Second
-	// readTimeout limits one reading. WAL that takes longer keeps counting as commits.
-	readTimeout = 30 * time.Second
+	lookInterval = time.Second
+	// queryTimeout limits the queries of one look.
+	queryTimeout = 5 * time.Second
+	// readLimit is how much WAL one look reads for a standby, so that the others get their turn.
+	readLimit = 256 << 20
+	// restFactor is the pause after a reading that has found a commit, as a multiple of its duration. A standby that lags
+	// behind an application would otherwise keep pg_waldump running.
+	restFactor = 10
 )
 
 // Deps holds what a Keeper needs from the agent.
@@ -29,19 +35,16 @@ type Deps struct {
 	WAL func() (WAL, bool)
 }
 
-// Keeper finds out on the primary whether the WAL that a standby has stopped receiving has commits of applications. The
-// leader sees only that transactions have ended, so a quiet night's autovacuum would otherwise block a failover.
+// Keeper finds out on the primary whether the WAL that a standby lacks has commits of applications. The leader sees only
+// that transactions have ended and how long the WAL is, so maintenance or an open transaction would otherwise block a failover.
 type Keeper struct {
-	deps   Deps
-	stalls map[cluster.LSN]*stall // by the position of a standby's slot; only Run uses it
-	quiet  atomic.Pointer[[]cluster.Stretch]
-}
+	deps  Deps
+	quiet atomic.Pointer[[]cluster.Stretch]
 
-// stall is what a Keeper knows about the WAL after a position at which a standby has stopped.
-type stall struct {
-	until   cluster.LSN // there is no commit of an application before this position
-	readFor cluster.LSN // end of the WAL at the last reading
-	final   bool        // reading again would not move until
+	// Only Run uses the remaining fields.
+	readings  map[string]*Reading // by the name of the standby's slot
+	timeline  uint32              // of the readings
+	restUntil time.Time
 }
 
 // NewKeeper returns a Keeper.
@@ -68,53 +71,73 @@ func (k *Keeper) Run(ctx context.Context) {
 	}
 }
 
-// look reads the WAL after each slot that has not moved since the last call, if that may gain something.
+// look reads the WAL after each standby that seems to have used up a quarter of failover.max_loss.
 func (k *Keeper) look(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
-	s, before := k.deps.State(), k.stalls
-	k.stalls = make(map[cluster.LSN]*stall)
-	var quiet []cluster.Stretch
-	defer func() { k.quiet.Store(&quiet) }()
+	s := k.deps.State()
 	wal, ok := k.deps.WAL()
-	if !ok || s.Primary != k.deps.Backend || s.Marks.Commits == nil {
+	if !ok || s.Primary != k.deps.Backend || s.Marks.Commits == nil || !s.LimitsLoss() || wal.Timeline != k.timeline {
+		k.readings, k.timeline = map[string]*Reading{}, wal.Timeline
+		k.quiet.Store(nil)
 		return
 	}
-	last := s.Marks.Commits.End()
-	for _, from := range k.slotsBefore(ctx, s, last) {
-		known := before[from]
-		if known == nil {
-			k.stalls[from] = &stall{until: from}
-			continue
+	for slot, from := range k.laggingSlots(ctx, s) {
+		if k.readings[slot] == nil {
+			k.readings[slot] = new(Reading)
 		}
-		if k.stalls[from] = known; !known.final && known.until < last && known.readFor < min(last, wal.End) {
-			until, found, err := wal.QuietUntil(ctx, from)
-			if err != nil && !errors.Is(err, context.Canceled) {
-				k.deps.Log.Info("cannot tell whether the WAL that a standby lacks has commits; assuming that it has", "from", from, "err", err)
-			}
-			known.until, known.readFor, known.final = max(known.until, until), wal.End, found || err != nil
-		}
-		quiet = append(quiet, cluster.Stretch{From: from, To: known.until})
+		k.read(ctx, k.readings[slot], wal, from)
+	}
+	var quiet []cluster.Stretch
+	for _, r := range k.readings {
+		quiet = append(quiet, r.Quiet)
+	}
+	slices.SortFunc(quiet, func(a, b cluster.Stretch) int { return cmp.Compare(b.From, a.From) })
+	k.quiet.Store(&quiet)
+}
+
+// read continues the reading for a standby whose position is from.
+func (k *Keeper) read(ctx context.Context, r *Reading, wal WAL, from cluster.LSN) {
+	began := time.Now()
+	if began.Before(k.restUntil) {
+		return
+	}
+	wal.End = min(wal.End, max(from, r.Quiet.To)+readLimit)
+	if err := r.Continue(ctx, wal, from); err != nil && ctx.Err() == nil {
+		k.deps.Log.Info("cannot tell whether the WAL that a standby lacks has commits; assuming that it has", "from", from, "err", err)
+	}
+	if r.Ended {
+		k.restUntil = time.Now().Add(restFactor * time.Since(began))
 	}
 }
 
-// slotsBefore returns the positions of the standbys' slots that lie before end.
-func (k *Keeper) slotsBefore(ctx context.Context, s *cluster.State, end cluster.LSN) (positions []cluster.LSN) {
+// laggingQuery returns the slots' positions. If the server has not flushed its WAL up to the given position, it also takes a
+// transaction ID. That commit changes no data and waits for no standby, but makes the server flush and send the records of
+// open transactions, which it otherwise keeps for up to 15 s.
+const laggingQuery = `SELECT slot_name, restart_lsn, (SELECT txid_current() WHERE pg_current_wal_flush_lsn() < '%v') FROM pg_replication_slots`
+
+// laggingSlots returns the positions of the standbys whose WAL is worth reading, by the names of their slots.
+func (k *Keeper) laggingSlots(ctx context.Context, s *cluster.State) map[string]cluster.LSN {
+	lags := func(at cluster.LSN) bool {
+		span, _ := s.MayLack(at)
+		return span > s.MaxLoss/4
+	}
 	var slots []string
 	for i := range s.Backends {
-		if b := &s.Backends[i]; b.Name != s.Primary && b.Agent != "" && s.Marks.Flushed[b.Name] < end {
+		if b := &s.Backends[i]; b.Name != s.Primary && b.Agent != "" && lags(s.Marks.Flushed[b.Name]) {
 			slots = append(slots, plan.SlotName(b.Name))
 		}
 	}
-	if len(slots) == 0 {
+	if len(slots) == 0 || s.Operation != nil {
 		return nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
 	// After an error, the WAL keeps counting as commits, and the next call tries again.
-	rows, _ := query.Rows(ctx, k.deps.Conn, "SELECT slot_name, restart_lsn FROM pg_replication_slots ORDER BY 2")
+	rows, _ := query.Rows(ctx, k.deps.Conn, fmt.Sprintf(laggingQuery, s.Marks.Commits.End()))
+	positions := map[string]cluster.LSN{}
 	for _, row := range rows {
-		if at, err := cluster.ParseLSN(row[1]); err == nil && at < end && slices.Contains(slots, row[0]) {
-			positions = append(positions, at)
+		if at, err := cluster.ParseLSN(row[1]); err == nil && lags(at) && slices.Contains(slots, row[0]) {
+			positions[row[0]] = at
 		}
 	}
-	return slices.Compact(positions)
+	return positions
 }

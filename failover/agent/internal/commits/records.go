@@ -73,6 +73,7 @@ type transactions struct {
 	// firstWhole is the lowest transaction ID of which no record precedes the sequence, or 0 if none is known yet.
 	firstWhole uint32
 	wrote      map[uint32]bool // open transactions with a record that is not harmless
+	end        cluster.LSN     // where the sequence continues
 }
 
 // commits returns true if r, the next record, commits an application's transaction.

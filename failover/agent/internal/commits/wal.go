@@ -71,7 +71,7 @@ type measurement struct {
 func (w WAL) measure(ctx context.Context, start, from cluster.LSN, limit time.Duration) (m measurement, err error) {
 	var latest time.Time
 	var timeErr error
-	m.end, err = w.read(ctx, start, from, func(r record) bool {
+	m.end, err = w.read(ctx, new(transactions), start, from, func(r record) bool {
 		var at time.Time
 		if at, timeErr = r.committedAt(); timeErr != nil {
 			return false
@@ -93,18 +93,33 @@ func (w WAL) Verify(ctx context.Context, from cluster.LSN) error {
 	if from >= w.Flushed {
 		return nil
 	}
-	_, err := w.read(ctx, from, from, func(r record) bool { return r.start < w.Flushed })
+	_, err := w.read(ctx, new(transactions), from, from, func(r record) bool { return r.start < w.Flushed })
 	return err
 }
 
-// QuietUntil returns the position of the first commit of an application after from. If there is none, found is false,
-// and the position is the end of the last record.
-func (w WAL) QuietUntil(ctx context.Context, from cluster.LSN) (until cluster.LSN, found bool, err error) {
-	end, err := w.read(ctx, w.leadIn(from), from, func(r record) bool {
-		until, found = r.start, true
+// Reading follows the WAL that one standby lacks, up to the first commit of an application. It reads each record once.
+type Reading struct {
+	// Quiet has no such commit. If Ended is true, one follows it, or the WAL after it cannot be read.
+	Quiet cluster.Stretch
+	Ended bool
+	open  transactions
+}
+
+// Continue extends r.Quiet as far as w allows. It begins again at from, the standby's position, if that is outside r.Quiet.
+func (r *Reading) Continue(ctx context.Context, w WAL, from cluster.LSN) error {
+	if from < r.Quiet.From || from > r.Quiet.To {
+		*r = Reading{Quiet: cluster.Stretch{From: from, To: from}, open: transactions{end: w.leadIn(from)}}
+	}
+	if r.Ended {
+		return nil
+	}
+	var commit cluster.LSN
+	end, err := w.read(ctx, &r.open, r.open.end, r.Quiet.To, func(c record) bool {
+		commit = c.start
 		return false
 	})
-	return cmp.Or(until, end), found, err
+	r.Quiet.To, r.Ended = max(r.Quiet.To, cmp.Or(commit, end)), commit != 0 || err != nil
+	return err
 }
 
 // leadIn returns a position before from at which reading can start, to see the beginnings of the open transactions.
@@ -128,8 +143,9 @@ func (w WAL) has(at cluster.LSN) bool {
 }
 
 // read reads the records from start on, and calls commit for each commit of an application at or after from, until
-// that returns false. It returns the end of the last record that it has read, also with ErrDamaged.
-func (w WAL) read(ctx context.Context, start, from cluster.LSN, commit func(record) bool) (end cluster.LSN, err error) {
+// that returns false. It returns the end of the last record that it has read, also with ErrDamaged. open has the
+// transactions that are open at start, as far as they are known.
+func (w WAL) read(ctx context.Context, open *transactions, start, from cluster.LSN, commit func(record) bool) (end cluster.LSN, err error) {
 	if from >= max(w.End, w.Flushed) {
 		return from, nil
 	}
@@ -142,7 +158,6 @@ func (w WAL) read(ctx context.Context, start, from cluster.LSN, commit func(reco
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
 	end = from
-	var open transactions
 	visit := func(line string) {
 		r, ok := parseRecord(line)
 		if !ok || reading.Err() != nil {
@@ -151,7 +166,7 @@ func (w WAL) read(ctx context.Context, start, from cluster.LSN, commit func(reco
 		if end = datadir.RecordEnd(r.start, r.length, w.Segment); r.manager == "XLOG" && r.kind == "SWITCH" {
 			end = (end + size - 1) / size * size
 		}
-		if open.commits(r) && r.start >= from && !commit(r) {
+		if open.end = end; open.commits(r) && r.start >= from && !commit(r) {
 			stop()
 		}
 	}

@@ -89,8 +89,9 @@ func TestWhichCommitsCount(t *testing.T) {
 		if found, _, err := wal.Span(t.Context(), from, 0); err != nil || found != c.want {
 			t.Errorf("%s: Span finds a commit = %t, %v; want %t", c.name, found, err, c.want)
 		}
-		if until, found, err := wal.QuietUntil(t.Context(), from); err != nil || found != c.want || (until < wal.End) != c.want || until < from {
-			t.Errorf("%s: QuietUntil(%v) = %v, %t, %v; want a commit = %t in WAL that ends at %v", c.name, from, until, found, err, c.want, wal.End)
+		var r Reading
+		if err := r.Continue(t.Context(), wal, from); err != nil || r.Ended != c.want || (r.Quiet.To < wal.End) != c.want || r.Quiet.To < from {
+			t.Errorf("%s: the reading from %v is %+v, %v; want a commit = %t in WAL that ends at %v", c.name, from, r, err, c.want, wal.End)
 		}
 	}
 }
@@ -114,6 +115,36 @@ func TestEarlierRecordsCount(t *testing.T) {
 	if found, _, err := s.wal().Span(t.Context(), from, 0); err != nil || !found {
 		t.Errorf("Span finds a commit = %t, %v; want true", found, err)
 	}
+}
+
+// TestReadingContinues reads the WAL in steps that cut through records, for a standby that advances.
+func TestReadingContinues(t *testing.T) {
+	s := startServer(t)
+	from := s.position()
+	s.exec("ANALYZE t", "SELECT pg_switch_wal()", "SELECT pg_switch_wal()", "ANALYZE t")
+	message := s.position()
+	s.exec("SELECT pg_logical_emit_message(true, 'outbox', repeat('x', 30000))")
+	passed := s.position()
+	s.exec("ANALYZE t")
+	wal := s.wal()
+	check := func(r *Reading, from, end, least, most cluster.LSN, ended bool) {
+		t.Helper()
+		part := wal
+		part.End = end
+		if err := r.Continue(t.Context(), part, from); err != nil || r.Ended != ended || r.Quiet.To < least || r.Quiet.To > most {
+			t.Errorf("from %v to %v: the reading is %+v, %v; want it between %v and %v, and ended = %t", from, end, r, err, least, most, ended)
+		}
+	}
+	var r Reading
+	check(&r, from, from+1000, from, from+1000, false)
+	check(&r, from+500, message+10000, message, message+10000, false)
+	check(&r, message, wal.End, message+30000, passed, true)
+	check(&r, passed, wal.End, wal.End, wal.End, false)
+
+	// The standby has a part of the transaction's only record, and the server has flushed only a little more.
+	r = Reading{}
+	check(&r, message+10000, message+20000, message+10000, message+10000, false)
+	check(&r, message+10000, wal.End, message+30000, passed, true)
 }
 
 func TestSpan(t *testing.T) {
@@ -182,7 +213,8 @@ func TestDamageInEarlierTimeline(t *testing.T) {
 	if _, _, err := wal.Span(t.Context(), from, time.Hour); !errors.Is(err, ErrDamaged) {
 		t.Errorf("Span: %v, want %v", err, ErrDamaged)
 	}
-	if until, _, _ := wal.QuietUntil(t.Context(), from); until != from {
-		t.Errorf("QuietUntil = %v, want %v", until, from)
+	var r Reading
+	if err := r.Continue(t.Context(), wal, from); err == nil || r.Quiet.To != from {
+		t.Errorf("the quiet WAL ends at %v (%v), want %v and an error", r.Quiet.To, err, from)
 	}
 }
