@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/readiness"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/host/osuser"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
@@ -56,6 +57,9 @@ func (c *pass) checkPrograms(ctx context.Context) (serverRuns bool) {
 		absent := errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)
 		switch m := programVersion.FindSubmatch(out); {
 		case ctx.Err() != nil:
+			return false
+		case exhaustion.Caused(err):
+			c.result.undecided[partServer] = true
 			return false
 		case absent && len(c.result.found[partHost]) > 0: // Config.Lacks has named the package.
 		case err != nil:

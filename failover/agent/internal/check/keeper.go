@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/host/exhaustion"
 	"github.com/pgproxy/pgproxy/internal/host/osuser"
 )
 
@@ -107,6 +108,8 @@ func (k *Keeper) situation() string {
 	s, l := k.deps.State(), k.deps.Local()
 	switch {
 	case s.Backend(l.Backend) == nil || s.LastPrimary() == "" || s.Operation != nil || s.Restore != nil:
+		return ""
+	case exhaustion.NoDescriptors(): // Every file would look unreadable.
 		return ""
 	case s.Passive(l.Backend):
 		return "passive"
