@@ -190,3 +190,28 @@ func (p *pass) fittest(address string) string {
 	}
 	return slices.MinFunc(fit, strings.Compare)
 }
+
+// whyBlockedHolder returns the reason why a blockage makes a member unfit for a virtual IP for writes, or "". It takes a
+// lasting blockage to remove the holder, but only a sign of one to pass another member over.
+func (p *pass) whyBlockedHolder(member string, holds bool) string {
+	var wait time.Duration
+	if holds {
+		wait = p.in.timers().Blocked()
+	}
+	if b := p.state.UpPrimary(); b != nil && p.usableByMajority(b) && p.in.Reports[member].BlockageToServer(b).Lasted(wait) {
+		return member + " does not reach the primary"
+	}
+	// Whether clients still reach the holder itself is for Reports.Unreached to say.
+	cut := p.availableVoters(func(r cluster.Report) bool { return r.BlockageToMember(member).Lasted(0) })
+	if !holds && len(cut) >= p.majority() && !p.blockedAlike(cut) {
+		return "the network to " + member + " is partly blocked"
+	}
+	return ""
+}
+
+// blockedAlike reports whether some of the members have a blockage between them.
+func (p *pass) blockedAlike(members []string) bool {
+	return slices.ContainsFunc(members, func(from string) bool {
+		return slices.ContainsFunc(members, func(to string) bool { return p.in.Reports[from].BlockageToMember(to).Lasted(0) })
+	})
+}

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -36,15 +37,10 @@ func blockageCode(why *cause.Cause) cause.Code {
 
 func TestBlockageEvidence(t *testing.T) {
 	const blocked = cause.NoNewConnections
-	rule := func(p *pass) cause.Code { return blockageCode(p.whyBlocked(p.state.Backend("h1"), 8*time.Second)) }
+	rule := func(p *pass) cause.Code { return blockageCode(p.views["h1"].finding.Cause) }
 	drop := func(c *threeHosts) { c.block("h1", cluster.SilentConnection, 9*time.Second, "m2", "m3") }
 	standbys := func(change func(*cluster.ProbeResult)) func(*threeHosts) {
 		return func(c *threeHosts) { c.probes("h2", change, "m3"); c.probes("h3", change, "m3") }
-	}
-	toStandbys := func(lasted, ago time.Duration) func(*threeHosts) {
-		return standbys(func(s *cluster.ProbeResult) {
-			s.Evidence.Blockage = cluster.Blockage{Of: cluster.RejectedConnection, For: lasted, Ago: ago}
-		})
 	}
 	checkHostsVariants(t, rule, (*threeHosts).blockPrimary, []hostsVariant[cause.Code]{
 		{"a majority cannot connect", nil, blocked},
@@ -54,16 +50,17 @@ func TestBlockageEvidence(t *testing.T) {
 		{"one runs on the server's host", func(c *threeHosts) { c.backend("h1").Agent = "m3" }, ""},
 		{"another tool manages failover", func(c *threeHosts) { c.Mode = ModeExternal }, ""},
 		{"the server is busy, which explains no rejection", func(c *threeHosts) { c.probe("m1", "h1").Evidence.NoLogin = time.Second }, blocked},
+		{"it is slow too", func(c *threeHosts) { c.probe("m1", "h1").Evidence.NoLogin = time.Minute }, blocked},
+		{"another member's login hangs", func(c *threeHosts) { drop(c); c.probe("m2", "h1").Evidence.NoLogin = time.Second }, blocked},
 		{"connections are dropped", drop, blocked},
 		{"so are those from its own host", func(c *threeHosts) { drop(c); c.block("h1", cluster.SilentConnection, time.Second, "m1") }, ""},
 		{"they are dropped, and a local login hangs", func(c *threeHosts) { drop(c); c.probe("m1", "h1").Evidence.NoLogin = time.Second }, ""},
 		{"they are dropped, and no local member can tell why", func(c *threeHosts) { drop(c); c.dropAgent("h1") }, ""},
 		{"the standbys are down", func(c *threeHosts) { c.markDown("h2", 0); c.markDown("h3", 0) }, ""},
-		{"one member has just started", func(c *threeHosts) { c.reports["m3"].Up = 4 * time.Second }, ""},
-		{"no standby responds to it", standbys(probeTimesOut(time.Second)), ""},
-		{"its way to the standbys has just been blocked", toStandbys(time.Second, 0), ""},
-		{"a long blockage of that way has just ended", toStandbys(9*time.Second, time.Second), ""},
-		{"a short one has just ended", toStandbys(time.Second, time.Second), blocked},
+		{"no standby responds to one member", standbys(probeTimesOut(time.Second)), ""},
+		{"its way to the standbys has just been blocked", standbys(func(s *cluster.ProbeResult) {
+			s.Evidence.Blockage = cluster.Blockage{Of: cluster.RejectedConnection, For: time.Second}
+		}), ""},
 	})
 }
 
@@ -73,9 +70,69 @@ func TestBlockageFailoverWaitsForSwitchover(t *testing.T) {
 		{"a switchover is possible", nil, ""},
 		{"it has had 5 s", func(c *threeHosts) { c.block("h1", cluster.RejectedConnection, 13*time.Second, "m2", "m3") }, cause.NoNewConnections},
 		{"the primary's agent is silent", func(c *threeHosts) { c.lastReported("m1", time.Second) }, cause.NoNewConnections},
-		{"large packets are lost, so the standbys get no WAL", func(c *threeHosts) {
-			c.blockLinks("m1", cluster.Blockage{Of: cluster.LargePackets, For: 9 * time.Second}, "m2", "m3")
-		}, cause.NoLargePackets},
+		{"one member has been blocked for longer", func(c *threeHosts) { c.block("h1", cluster.RejectedConnection, time.Minute, "m2") }, ""},
+		{"large packets are lost too", losePackets(9 * time.Second), ""},
+		{"they have been for 5 s more", losePackets(13 * time.Second), cause.NoLargePackets},
+		{"the server is merely slow, and its agent is silent", func(c *threeHosts) {
+			c.probes("h1", func(s *cluster.ProbeResult) { s.Evidence = cluster.Evidence{NoLogin: time.Minute} })
+			c.lastReported("m1", time.Second)
+		}, ""},
+	})
+}
+
+// losePackets returns a change after which m2 and m3 have exchanged no large message with m1 for d.
+func losePackets(d time.Duration) func(*threeHosts) {
+	return func(c *threeHosts) {
+		c.blockLinks("m1", cluster.Blockage{Of: cluster.LargePackets, For: d}, "m2", "m3")
+	}
+}
+
+func TestBlockedMemberDoesNotCondemnItsServer(t *testing.T) {
+	exchanged := func(ago time.Duration, members ...string) func(*threeHosts) {
+		return func(c *threeHosts) {
+			c.probes("h1", func(s *cluster.ProbeResult) { s.Evidence.ExchangedLarge = ago }, members...)
+		}
+	}
+	checkHostsVariants(t, evidenceRow("h1"), losePackets(time.Minute), []hostsVariant[cause.Code]{
+		{"the server has passed no test of its own", nil, cause.NoLargePackets},
+		{"it exchanges large messages with new sessions", exchanged(time.Second), ""},
+		{"it does so with one of the two members", exchanged(time.Second, "m3"), ""},
+		{"its tests have just begun to fail", exchanged(7 * time.Second), ""},
+		{"they keep failing", exchanged(8 * time.Second), cause.NoLargePackets},
+	})
+}
+
+func TestBlockedSwitchoverFallsBackToFailover(t *testing.T) {
+	state := func(p *pass) string {
+		for _, step := range []func(*pass){finishCheckpointPhase, finishStopPhase, beginFailover} {
+			step(p)
+		}
+		return fmt.Sprint(p.state.Operation.Kind, " ", p.state.Operation.Phase)
+	}
+	begin := func(c *threeHosts) {
+		losePackets(20 * time.Second)(c)
+		c.apply(cluster.Command{Kind: cluster.KindBegin, Operation: cluster.Switchover, Backend: "h1", Target: "h2", Cause: &cause.Cause{Code: cause.NoLargePackets}})
+		c.Known.Phase = c.ago(5 * time.Second)
+	}
+	informed := func(c *threeHosts) { c.reports["m1"].Epoch = c.State.Epoch }
+	ordered := func(c *threeHosts) { c.State.Operation.Cause = nil }
+	checkHostsVariants(t, state, begin, []hostsVariant[string]{
+		{"the primary's member has not learned of the switchover", nil, "failover barrier"},
+		{"it still has time", func(c *threeHosts) { c.Known.Phase = c.ago(4 * time.Second) }, "switchover checkpoint"},
+		{"it takes part", informed, "switchover checkpoint"},
+		{"it has fallen silent since", func(c *threeHosts) { informed(c); c.lastReported("m1", time.Minute) }, "failover barrier"},
+		{"an operator has ordered the switchover", ordered, "switchover checkpoint"},
+	})
+	checkHostsVariants(t, state, func(c *threeHosts) {
+		begin(c)
+		c.State.Operation.Phase, c.Known.Phase = cluster.PhaseStop, c.ago(c.StopWait)
+	}, []hostsVariant[string]{
+		{"the primary has not stopped", nil, "failover detach"},
+		{"it still has time", func(c *threeHosts) { c.Known.Phase = c.ago(time.Second) }, "switchover stop"},
+		{"its stop has failed", func(c *threeHosts) {
+			c.Known.Phase, c.local("m1").Operation, c.local("m1").Failed = c.Now, c.State.Operation.ID, "no"
+		}, "failover detach"},
+		{"an operator has ordered the switchover", ordered, "switchover restart"},
 	})
 }
 
@@ -88,6 +145,7 @@ func TestBlockageSwitchover(t *testing.T) {
 	}
 	checkHostsVariants(t, target, (*threeHosts).blockPrimary, []hostsVariant[string]{
 		{"the primary admits no new connection", nil, "h2"},
+		{"large packets do not pass either", losePackets(9 * time.Second), "h2"},
 		{"the first standby cannot write", func(c *threeHosts) { c.local("m2").Storage = "its disk is full" }, "h3"},
 		{"its disk hangs", func(c *threeHosts) { c.local("m2").DiskHangs = 3 * time.Second }, "h3"},
 		{"it is far behind", func(c *threeHosts) { c.probes("h2", func(s *cluster.ProbeResult) { s.LagBytes = 2 * maxLag }) }, "h3"},

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/internal/evidence"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster/diskowner"
@@ -44,7 +45,7 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	// If the host has been restarted, count the wait from the start of its pgproxy, which could not restart
 	// the server earlier.
 	back := min(lost, p.in.Reports[old.Agent].Up)
-	hung := p.views[old.Name].finding.verdict == verdictHung && back == lost
+	hung := p.views[old.Name].finding.Verdict == evidence.Hung && back == lost
 	l := p.agentReport(old)
 	agentRestarts := l != nil && !hung && !l.CrashedAgain
 	switch {

@@ -14,7 +14,7 @@ import (
 // evidenceRow returns a rule that names the row that matches a server, or returns "".
 func evidenceRow(backend string) func(*pass) cause.Code {
 	return func(p *pass) cause.Code {
-		if why := p.views[backend].finding.cause; why != nil {
+		if why := p.views[backend].finding.Cause; why != nil {
 			return why.Code
 		}
 		return ""
@@ -225,7 +225,7 @@ func TestEvidenceNoLogins(t *testing.T) {
 }
 
 func TestEvidenceQuotesErrors(t *testing.T) {
-	quoted := func(p *pass) string { return strings.Join(p.views["h1"].finding.cause.Errors, ", ") }
+	quoted := func(p *pass) string { return strings.Join(p.views["h1"].finding.Cause.Errors, ", ") }
 	checkHostsVariants(t, quoted, func(c *threeHosts) {
 		c.local("m1").Postmaster = cluster.PostmasterKilled
 		c.probes("h1", probeIsRefused(time.Second), "m1", "m2")

@@ -6,17 +6,63 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/failover/internal/evidence"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster/planned"
 )
 
-// switchoverPause is the time from the end of an operation to a switchover that the leader begins. It keeps a
-// switchover that is canceled from being repeated at once.
-const switchoverPause = 10 * time.Second
+// A primary that new clients cannot use may still have its sessions and send its WAL. The leader then begins a
+// switchover, which loses no commit (S4).
 
-// replaceRefusingPrimary switches over from a primary that refuses every login because of its own host (S4). The
-// server still has its sessions and sends its WAL, so no commit is lost.
+const (
+	// switchoverPause is the time from the end of an operation to a switchover that the leader begins. It keeps a
+	// switchover that is canceled from being repeated at once.
+	switchoverPause = 10 * time.Second
+	// switchoverChance is how long the failover from a blocked primary waits for a switchover to get under way.
+	switchoverChance = 5 * time.Second
+)
+
+// replaceBlockedPrimary switches over from a primary that admits no new connection or no large packet.
+func replaceBlockedPrimary(p *pass) {
+	old := p.state.UpPrimary()
+	if old == nil || p.state.Operation != nil || p.state.OnDisk(old.Name) || p.agentReport(old) == nil {
+		return
+	}
+	f := p.views[old.Name].finding
+	if f.Verdict != evidence.Blocked || p.in.Now.Sub(p.in.Known.Began) < switchoverPause {
+		return
+	}
+	usable := func(s planned.Standby) bool { return p.keepsUp(s) && p.usableByMajority(p.state.Backend(s.Name)) }
+	if target, _ := p.handoverTarget(old, usable); target != "" {
+		p.propose(cluster.Command{Kind: cluster.KindBegin, Backend: old.Name, Operation: cluster.Switchover, Target: target, Cause: f.Cause})
+	}
+}
+
+// whyBlockedPrimary returns the reason for a failover from the primary b because of a blockage, or nil. A switchover needs
+// the primary's agent.
+func (p *pass) whyBlockedPrimary(b *cluster.Backend) *cause.Cause {
+	f := p.views[b.Name].finding
+	maySwitchOver := p.agentReport(b) != nil && f.For < p.in.timers().Blocked()+switchoverChance
+	if f.Verdict != evidence.Blocked || maySwitchOver {
+		return nil
+	}
+	return f.Cause
+}
+
+// forBlockage reports whether an operation replaces a blocked primary.
+func forBlockage(o *cluster.Operation) bool {
+	return o.Cause.Is(cause.NoNewConnections, cause.NoLargePackets)
+}
+
+// missesSwitchover reports whether a blockage has kept the old primary's member from taking part in the switchover o.
+func (p *pass) missesSwitchover(o *cluster.Operation) bool {
+	old := p.state.Backend(o.Old)
+	takesPart := p.agentReport(old) != nil && p.in.Reports[old.Agent].Epoch >= o.ID
+	return forBlockage(o) && !takesPart && p.timeInPhase() >= switchoverChance
+}
+
+// replaceRefusingPrimary switches over from a primary that refuses every login because of its own host.
 func replaceRefusingPrimary(p *pass) {
 	old := p.state.UpPrimary()
 	if old == nil || p.state.Operation != nil || !p.refusesLogins(old) {

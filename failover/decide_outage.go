@@ -243,3 +243,24 @@ func (p *pass) precedingOperation(member string, f *cluster.Failure) *cause.Caus
 func (p *pass) commitsWait() bool {
 	return slices.ContainsFunc(p.views[p.state.Primary].probes, func(s *memberProbe) bool { return s.SyncNames != "" })
 }
+
+// recentBlockage returns how long a majority has had a blockage to the host of the primary or of a virtual IP for writes,
+// or 0. An outage has begun then, even if small write probes have succeeded since. A much older blockage explains nothing.
+func (p *pass) recentBlockage() (longest time.Duration) {
+	var hosts []string
+	if b := p.state.Backend(p.state.LastPrimary()); b != nil {
+		hosts = append(hosts, b.Agent)
+	}
+	for _, a := range p.writeAddresses() {
+		hosts = append(hosts, a.Holder)
+	}
+	for _, host := range hosts {
+		cut := p.availableVoters(func(r cluster.Report) bool {
+			return r.BlockageToMember(host).Within(2 * p.in.timers().BlockageJudged())
+		})
+		if len(cut) >= p.majority() {
+			longest = max(longest, p.in.Reports[cut[0]].BlockageToMember(host).For)
+		}
+	}
+	return longest
+}

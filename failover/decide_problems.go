@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/internal/evidence"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
@@ -65,7 +66,7 @@ func updateProblems(p *pass) {
 // seenWorking reports whether b has been probed and matches no row of the table of evidence (S4).
 func (p *pass) seenWorking(b *cluster.Backend) bool {
 	v := p.views[b.Name]
-	alive := v.probed && !v.finding.down() && b.Status != cluster.StatusDown
+	alive := v.probed && !v.finding.Down() && b.Status != cluster.StatusDown
 	return alive && !p.cannotServeWrites(b) && !p.refusesLogins(b)
 }
 
@@ -139,8 +140,8 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	if why := p.notReady(b); why != "" {
 		add(cluster.ProblemNotReady, why)
 	}
-	if v.finding.verdict == verdictSlow {
-		all = append(all, cluster.Problem{Kind: cluster.ProblemSlow, Backend: b.Name, Cause: v.finding.cause})
+	if v.finding.Verdict == evidence.Slow {
+		all = append(all, cluster.Problem{Kind: cluster.ProblemSlow, Backend: b.Name, Cause: v.finding.Cause})
 	}
 	return all
 }

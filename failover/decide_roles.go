@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pgproxy/pgproxy/failover/internal/evidence"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
@@ -36,7 +37,7 @@ func (p *pass) expectedToBeDown(b *cluster.Backend) bool {
 // counts only until the status or the role of b changes again.
 func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	agent := p.agentReport(b)
-	wasShutDown := agent != nil && agent.Postmaster != cluster.PostmasterKilled && p.views[b.Name].finding.verdict == verdictDead
+	wasShutDown := agent != nil && agent.Postmaster != cluster.PostmasterKilled && p.views[b.Name].finding.Verdict == evidence.Dead
 	if !wasShutDown || b.Role != cluster.RoleUnknown {
 		return false
 	}
@@ -51,8 +52,8 @@ func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 // whyDown returns the reason why the backend is down. If pgproxy manages failover, the reason names the
 // failure condition (docs/dev/safety.md, S4) and the evidence for it.
 func (l *backendView) whyDown() *cause.Cause {
-	if l.finding.down() {
-		return l.finding.cause
+	if l.finding.Down() {
+		return l.finding.Cause
 	}
 	return &cause.Cause{Code: cause.NotSeen, Members: l.failed, Error: fmt.Sprint(l.obs.Err)}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/internal/evidence"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
@@ -125,7 +126,7 @@ func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) strin
 	reportDue := p.awaitsReport(o.Old) || p.awaitsReport(o.Target)
 	awaitsSilence := o.Phase == cluster.PhaseCheckpoint && reportDue
 	if p.in.justElected() || awaitsSilence {
-		agents = forever
+		agents = evidence.Forever
 	}
 	if p.state.Shares(o.Old, o.Target) {
 		return p.whyNoDiskSwitchover(o, agents)
@@ -138,6 +139,8 @@ func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) strin
 	switch {
 	case p.views[o.Old].down, p.diskHangs(p.state.Backend(o.Old)):
 		return o.Old + " is lost"
+	case p.missesSwitchover(o):
+		return "the agent of " + o.Old + " does not report"
 	case p.memberError(o.Old) != "", p.memberError(o.Target) != "":
 		return cmp.Or(p.memberError(o.Old), p.memberError(o.Target))
 	case old != nil && old.Server == cluster.ServerStandby:
@@ -182,7 +185,7 @@ func (p *pass) allDrained(id uint64) bool {
 
 // finishStopPhase orders the promotion of a switchover's target once the old primary has shut down cleanly
 // and the target has all of its WAL. If that does not happen, it has the old primary restarted. If the old
-// primary is lost or cannot write its files, a failover follows instead.
+// primary is lost or blocked, or cannot write its files, a failover follows instead.
 func finishStopPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseStop {
@@ -201,6 +204,8 @@ func finishStopPhase(p *pass) {
 		p.advance(cluster.PhaseRestart, "", "")
 	case p.continuesAsFailover(o, l, failed || stuck):
 		p.advance(cluster.PhaseDetach, "", o.Old+" cannot write its files, and so cannot shut down cleanly")
+	case forBlockage(o) && (failed || stuck):
+		p.advance(cluster.PhaseDetach, "", o.Old+" did not stop in time")
 	case failed:
 		p.advance(cluster.PhaseRestart, "", l.Failed)
 	case stopped && p.views[o.Target].down:

@@ -44,7 +44,7 @@ func manageSyncStandbys(p *pass) {
 	replacesEnforced := !chosen.Is(g) && g.Enforced()
 	allStalled := len(l.Stalled) > 0 && len(l.Followers) == 0
 	switch {
-	case replacesEnforced && p.aboutToBeReplaced(primary):
+	case replacesEnforced && p.aboutToBeReplaced(primary) && !onlyStandbyStalls(chosen, l):
 	case replacesEnforced && allStalled && p.settling(primary.Agent):
 		// All standbys seem stalled after a silence of the primary's own host, until TCP retransmits.
 	case !chosen.Is(g):
@@ -89,8 +89,19 @@ func (p *pass) whyNotAuto(rule cluster.SyncRule, primary *cluster.Local) *cause.
 // mayBegin reports whether pgproxy may take over synchronous_standby_names with its first choice. It never displaces a
 // receiver such as Barman's. With auto, the first commits must not have to wait for a backlog of WAL.
 func mayBegin(chosen *cluster.Chosen, primary *cluster.Local) bool {
+	return len(primary.SyncReceivers) == 0 && (!chosen.Rule.Auto || enoughCaughtUp(chosen, primary))
+}
+
+// onlyStandbyStalls reports whether the chosen standbys confirm the WAL that another standby does not. The fault is then
+// that standby's, and the new choice proves as much as the old one if the primary fails too.
+func onlyStandbyStalls(chosen *cluster.Chosen, primary *cluster.Local) bool {
+	return len(primary.Stalled) > 0 && enoughCaughtUp(chosen, primary)
+}
+
+// enoughCaughtUp reports whether the chosen standbys could confirm a commit at once.
+func enoughCaughtUp(chosen *cluster.Chosen, primary *cluster.Local) bool {
 	caughtUp := slices.DeleteFunc(slices.Clone(chosen.Names), func(name string) bool { return !slices.Contains(primary.CaughtUp, name) })
-	return len(primary.SyncReceivers) == 0 && (!chosen.Rule.Auto || len(caughtUp) >= max(1, chosen.Num))
+	return len(caughtUp) >= max(1, chosen.Num)
 }
 
 // provenInEffect reports whether the primary's agent has verified that commits wait for the standbys of g, and no impostor

@@ -19,6 +19,12 @@ func TestSyncStandbyIsReplaced(t *testing.T) {
 		{"the primary runs on another timeline", func(s *syncScene) { s.local("h1").Timeline = 2 }, ""},
 		{"this pass has adopted the primary's timeline", func(s *syncScene) { s.in.State = new(s.state); s.state.Timeline, s.local("h1").Timeline = 2, 2 }, ""},
 		{"the primary is about to be replaced", primaryCutOff, ""},
+		{"it may be, but h3 confirms the WAL that h2 does not", func(s *syncScene) {
+			primaryCutOff(s)
+			s.local("h1").Stalled, s.local("h1").CaughtUp = []string{"h2"}, []string{"h3"}
+		}, byH3},
+		{"it may be, and h3 lacks that WAL too", func(s *syncScene) { primaryCutOff(s); s.local("h1").Stalled = []string{"h2"} }, ""},
+		{"it may be, and no WAL waits for h2", func(s *syncScene) { primaryCutOff(s); s.local("h1").CaughtUp = []string{"h3"} }, ""},
 		{"the primary is about to be replaced, but h2 was never in effect", func(s *syncScene) {
 			primaryCutOff(s)
 			s.state.Guarantee.InForce = false

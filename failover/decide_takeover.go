@@ -1,9 +1,6 @@
 package failover
 
-import (
-	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/cluster/cause"
-)
+import "github.com/pgproxy/pgproxy/internal/cluster"
 
 // leftBehind reports whether a takeover has continued without the member on b's host, and that member has not
 // returned.
@@ -18,16 +15,6 @@ func (p *pass) tookOverFrom(standby, old string) bool {
 	}
 	last := p.state.Takeovers[len(p.state.Takeovers)-1]
 	return last.Manual && last.Member == p.state.Backend(standby).Agent
-}
-
-// hostOff returns verdictLost for a server that responds to no member after a takeover has continued without
-// its host. The takeover replaces the evidence of a majority.
-func hostOff(e *evidence) finding {
-	respondsToNone := len(e.views) != 0 && e.allFailed() && !e.answeredWithin(e.timers.HostLost(true))
-	if !e.leftBehind || !respondsToNone {
-		return finding{}
-	}
-	return finding{verdictLost, &cause.Cause{Code: cause.LeftBehind, Member: e.agent}}
 }
 
 // resumeStrict ends the suspension of strict replication when enough standbys confirm commits again, or when

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // takenOver records that m2 has continued without m1, which does not report.
@@ -31,7 +32,7 @@ func TestHostLeftBehindIsLost(t *testing.T) {
 	off := stepScene{}.takenOver(false)
 	checkStepRule(t, func(p *pass) bool {
 		b := p.state.Backend("h1")
-		return hostOff(p.evidence(b, p.memberProbes(b))).down()
+		return p.evidence(b, p.memberProbes(b)).Find().Cause.Is(cause.LeftBehind)
 	}, []stepCase[bool]{
 		{"the server does not respond", off.probe("h1 silent=5"), true},
 		{"there was no takeover", stepScene{}.probe("h1 silent=5"), false},

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/internal/evidence"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
@@ -69,7 +70,7 @@ func (p *pass) patience() time.Duration {
 
 // awakeFor returns the time since a member's host may last have been paused. Its agent's earlier observations prove nothing.
 func (p *pass) awakeFor(member string) time.Duration {
-	awake := forever
+	awake := evidence.Forever
 	for _, s := range p.in.Reports[member].Silences {
 		if s.Kind == cluster.SilenceContact {
 			awake = min(awake, s.Ago)

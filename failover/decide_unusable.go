@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/failover/internal/evidence"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
@@ -33,7 +34,7 @@ func (p *pass) whyUnusable(old *cluster.Backend) *cause.Cause {
 	if p.awaitsStandbyWithoutAgent(old) {
 		return &cause.Cause{Code: cause.CannotWrite, Inner: &cause.Cause{Code: cause.NoAgentForStandby}}
 	}
-	if cut := p.cutFromClients(old, p.in.timers().Tolerating(p.evidence(old, nil).timers.HungAfter())); cut != nil {
+	if cut := p.cutFromClients(old, p.in.timers().Tolerating(p.evidence(old, nil).Timers.HungAfter())); cut != nil {
 		return &cause.Cause{Code: cause.Unreachable, Members: cut}
 	}
 	return p.whyBlockedPrimary(old)
@@ -163,12 +164,8 @@ func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) []string
 // the duration wait, and nil otherwise.
 func (p *pass) membersCutFrom(old *cluster.Backend, wait time.Duration) (cut []string) {
 	e := p.evidence(old, p.views[old.Name].probes)
-	fails := func(v *memberView) bool {
-		blocked := v.unacknowledged >= wait || e.refusesWhileRunning(v, wait)
-		return !v.answers && blocked
-	}
-	failing := e.members(fails)
-	if !e.hasRunFor(wait) || e.local.Server != cluster.ServerPrimary {
+	failing := e.CutOff(wait, wait)
+	if !e.Local.ServerIs(cluster.ServerPrimary) {
 		return nil
 	}
 	addresses := p.writeAddresses()
@@ -178,7 +175,7 @@ func (p *pass) membersCutFrom(old *cluster.Backend, wait time.Duration) (cut []s
 		case !p.in.present(m) || r.Witness:
 		case !reported:
 			return nil
-		case len(addresses) == 0 && m == old.Agent && e.majority(len(failing)):
+		case len(addresses) == 0 && m == old.Agent && len(failing) >= p.majority():
 			// Skip the member on the primary's own host. If a majority cannot reach that host, the clients'
 			// load balancer probably cannot either.
 		case len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a cluster.Address) bool { return p.whyCannotHold(m, a.Address, 0) == "" }):
@@ -310,7 +307,7 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	}
 	v := p.views[primary.Name]
 	// A new leader has not yet observed the primary for long enough to find it cut off from the clients.
-	if v.reached < p.majority() && p.evidence(primary, v.probes).runningFor < p.in.timers().PathLost() {
+	if v.reached < p.majority() && p.evidence(primary, v.probes).RunningFor < p.in.timers().PathLost() {
 		return true
 	}
 	// A leader on the primary's host may have lost a voter with the clients' network. It then cannot see that a
@@ -320,10 +317,19 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	if unheard && p.standbysReachedBy(p.membersCutFrom(primary, p.in.timers().PathLost())) != nil {
 		return true
 	}
-	if p.cutFromClients(primary, p.in.timers().PathLost()) != nil || p.mayBeLosingPackets(primary) {
+	if p.cutFromClients(primary, p.in.timers().PathLost()) != nil || v.finding.Verdict == evidence.Blocked || p.mayBeLosingPackets(primary) {
 		return true
 	}
 	return p.watchesWrites() && p.whyCannotWrite(primary, 0) != nil
+}
+
+// mayBeLosingPackets reports whether a voter has just begun to lose large packets on its way to b. That also stalls the
+// standbys of a primary.
+func (p *pass) mayBeLosingPackets(b *cluster.Backend) bool {
+	return p.managed() && len(p.availableVoters(func(r cluster.Report) bool {
+		blockage := r.BlockageToServer(b)
+		return blockage.Of == cluster.LargePackets && blockage.Within(p.in.timers().BlockageJudged())
+	})) > 0
 }
 
 // storageFails reports whether the old primary of a switchover cannot write its files, and so cannot be

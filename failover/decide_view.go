@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/internal/evidence"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -15,7 +16,7 @@ type backendView struct {
 	down bool
 	// finding is the verdict on the server and the evidence for it. It is set only if pgproxy manages
 	// failover.
-	finding finding
+	finding evidence.Finding
 	failed  []string // voters whose last probe got no response
 	reached int      // number of voters whose last probe got a response
 	seen    int      // number of voters that have had a response since they started
@@ -97,18 +98,15 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 		}
 	}
 	if p.managed() {
-		l.finding = p.evidence(b, l.probes).find()
-		if why := p.whyBlocked(b, p.in.timers().Blocked()); why != nil && !l.finding.down() && b.Name != p.state.LastPrimary() {
-			l.finding = finding{verdictDead, why}
-		}
-		l.down = l.finding.down()
+		l.finding = p.evidence(b, l.probes).Find()
+		l.down = l.finding.Down()
 	} else {
 		// Another tool handles the failover and may already have performed it, so failed probes are enough.
 		confirmed := failures > p.in.Retries || refused >= 2
 		l.down = len(l.failed) >= p.majority() && confirmed
 		if l.down && refused == 0 {
 			e := p.evidence(b, l.probes)
-			l.down = e.majority(len(e.members(func(v *memberView) bool { return v.unanswered >= e.timers.GiveUp() })))
+			l.down = e.UnansweredByMajority(e.Timers.GiveUp())
 		}
 	}
 	responds := ready != nil || alive != nil
@@ -129,46 +127,70 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 
 // evidence collects what the members and b's agent know about b, in order to decide whether b has failed
 // (docs/dev/safety.md, S4).
-func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
-	e := &evidence{
-		voters: len(p.in.Voters), timers: p.in.timers(), retries: p.in.Retries,
-		sinceWALMessage: p.sinceLastWALMessage(b), sinceStandbyResponse: p.sinceStandbysResponded(b), primary: b.Name == p.in.State.Primary, agent: b.Agent, local: p.agentReport(b),
+func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence.Server {
+	e := &evidence.Server{
+		Voters: len(p.in.Voters), Timers: p.in.timers(), Retries: p.in.Retries,
+		SinceWALMessage: p.sinceLastWALMessage(b), SinceStandbyResponse: p.sinceStandbysResponded(b), Primary: b.Name == p.in.State.Primary, Agent: b.Agent, Local: p.agentReport(b),
 	}
-	lostPrimary := b.Name == p.in.State.LastPrimary() && b.Status == cluster.StatusDown
-	e.awaitsReplacement = lostPrimary && p.someStandbyAdmits(b)
+	e.LastPrimary = b.Name == p.in.State.LastPrimary()
+	lostPrimary := e.LastPrimary && b.Status == cluster.StatusDown
+	e.AwaitsReplacement = lostPrimary && p.someStandbyAdmits(b)
 	if p.voter(b.Agent) && !p.in.present(b.Agent) {
-		e.agentSilent = p.absence(b.Agent)
+		e.AgentSilent = p.absence(b.Agent)
 	}
-	if e.leftBehind, e.awake = p.leftBehind(b), forever; p.settling(b.Agent) {
-		e.awake = p.awakeFor(b.Agent)
+	if e.LeftBehind, e.Awake = p.leftBehind(b), evidence.Forever; p.settling(b.Agent) {
+		e.Awake = p.awakeFor(b.Agent)
 	}
 	// Waiting for a standby would block reads and commits. A server that is already down has had its time.
-	if !e.primary || e.leftBehind || b.Status == cluster.StatusDown {
-		e.timers = e.timers.WithTolerance(0)
+	if !e.Primary || e.LeftBehind || b.Status == cluster.StatusDown {
+		e.Timers = e.Timers.WithTolerance(0)
 	}
 	_, met := p.in.Reports[b.Agent]
-	e.agentNotSeenYet = !met && p.voter(b.Agent) && p.in.Now.Sub(p.in.Since) < e.timers.FirstAgentReport()
+	e.AgentNotSeenYet = !met && p.voter(b.Agent) && p.in.Now.Sub(p.in.Since) < e.Timers.FirstAgentReport()
 	if b.Name == p.in.State.Primary && !p.in.Known.Promoted.IsZero() {
-		e.timers = e.timers.AfterPromotion(p.in.Now.Sub(p.in.Known.Promoted))
+		e.Timers = e.Timers.AfterPromotion(p.in.Now.Sub(p.in.Known.Promoted))
 	}
-	if e.local != nil {
-		e.inspectionAge = p.in.Now.Sub(p.in.Reports[b.Agent].At) + e.local.Age
+	if e.Local != nil {
+		e.InspectionAge = p.in.Now.Sub(p.in.Reports[b.Agent].At) + e.Local.Age
 		if since := p.in.Known.Runs[b.Name]; !since.IsZero() {
 			// The postmaster is not known to have run for longer than its agent has, because the host may
 			// have been powered off.
 			r := p.in.Reports[b.Agent]
-			e.runningFor = min(p.in.Now.Sub(since), r.Up+p.in.Now.Sub(r.At))
+			e.RunningFor = min(p.in.Now.Sub(since), r.Up+p.in.Now.Sub(r.At))
 		}
 	}
 	for _, s := range probes {
 		if s.voter {
 			v := s.view(p.in.Now)
 			distrusted := slices.ContainsFunc(p.in.Reports[s.member].Certificates, func(f cluster.CertificateFault) bool { return f.Rejected && f.Backend == b.Name })
-			v.rejected = s.Alive && !s.Ready && !s.StartsOrStops && (s.LoginRefused != "" || distrusted)
-			e.views = append(e.views, v)
+			v.Rejected = s.Alive && !s.Ready && !s.StartsOrStops && (s.LoginRefused != "" || distrusted)
+			if v.Blockage = p.in.Reports[s.member].BlockageToServer(b); v.Blockage.Lasted(0) {
+				v.Usable = p.usableBy(s.member)
+			}
+			e.Views = append(e.Views, v)
 		}
 	}
 	return e
+}
+
+// usableBy returns the servers that are up, and that a member can use.
+func (p *pass) usableBy(member string) (servers []string) {
+	for _, b := range p.activeBackends() {
+		if b.Up() && p.in.Reports[member].CanUse(b) {
+			servers = append(servers, b.Name)
+		}
+	}
+	return servers
+}
+
+// usableByMajority reports whether a majority can use b.
+func (p *pass) usableByMajority(b *cluster.Backend) bool {
+	return len(p.availableVoters(func(r cluster.Report) bool { return r.CanUse(b) })) >= p.majority()
+}
+
+// availableVoters returns the reachable voters that have reported, and whose report satisfies is.
+func (p *pass) availableVoters(is func(cluster.Report) bool) []string {
+	return slices.DeleteFunc(p.members(), func(m string) bool { return !p.available(m) || !is(p.in.Reports[m].Report) })
 }
 
 // someStandbyAdmits reports whether a server other than the primary runs the members' probes, and rejects no member. If
@@ -181,29 +203,29 @@ func (p *pass) someStandbyAdmits(primary *cluster.Backend) bool {
 	})
 }
 
-// view converts a member's probe to a memberView whose ages are relative to now.
-func (s *memberProbe) view(now time.Time) memberView {
-	l := memberView{
-		member: s.member, answers: s.Alive, refused: s.Refused, probeAge: now.Sub(s.at), failures: s.Failures, err: s.Error,
-		sinceResponse: forever, admitted: s.Ready,
+// view converts a member's probe to an evidence.View whose ages are relative to now.
+func (s *memberProbe) view(now time.Time) evidence.View {
+	l := evidence.View{
+		Member: s.member, Answers: s.Alive, Refused: s.Refused, ProbeAge: now.Sub(s.at), Failures: s.Failures, Err: s.Error,
+		SinceResponse: evidence.Forever, Admitted: s.Ready,
 	}
 	e := s.Evidence
 	// Add the time since the report to the age of the last response. Do not add it to the ages of pending
 	// requests, because the server may have responded in the meantime.
 	if e.Answered > 0 {
-		l.sinceResponse = e.Answered + l.probeAge - s.Age
+		l.SinceResponse = e.Answered + l.ProbeAge - s.Age
 	}
-	if l.unanswered, l.unacknowledged, l.noLogin = e.Unanswered, e.Unacknowledged, e.NoLogin; s.Refused {
-		l.unanswered += l.probeAge - s.Age // a refused connection cannot get a response later
+	if l.Unanswered, l.Unacknowledged, l.NoLogin = e.Unanswered, e.Unacknowledged, e.NoLogin; s.Refused {
+		l.Unanswered += l.ProbeAge - s.Age // a refused connection cannot get a response later
 	}
 	return l
 }
 
 // sinceLastWALMessage returns the time since any standby last received a message from the primary b, or
-// forever if that is unknown.
+// evidence.Forever if that is unknown.
 func (p *pass) sinceLastWALMessage(b *cluster.Backend) time.Duration {
 	if b.Name != p.in.State.Primary || p.in.Known.Heard.IsZero() {
-		return forever
+		return evidence.Forever
 	}
 	return p.in.Now.Sub(p.in.Known.Heard)
 }
@@ -212,7 +234,7 @@ func (p *pass) sinceLastWALMessage(b *cluster.Backend) time.Duration {
 // responded to any member. It returns the longest of these times.
 func (p *pass) sinceStandbysResponded(b *cluster.Backend) (longest time.Duration) {
 	for i := range p.in.State.Backends {
-		standby, since := &p.in.State.Backends[i], forever
+		standby, since := &p.in.State.Backends[i], evidence.Forever
 		if standby.Name == b.Name || standby.Status != cluster.StatusUp {
 			continue
 		}

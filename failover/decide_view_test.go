@@ -72,12 +72,16 @@ func TestViewOfBlockedStandby(t *testing.T) {
 	checkHostsVariants(t, evidenceRow("h3"), block, []hostsVariant[cause.Code]{
 		{"a majority cannot connect", nil, cause.NoNewConnections},
 		{"an earlier row matches too", func(c *threeHosts) { c.local("m3").Processes = &cluster.ProcessEvidence{Frozen: time.Minute} }, cause.Suspended},
-		{"it is the primary, which has its own rule", func(c *threeHosts) { c.State.Primary = "h3" }, ""},
+		{"it is the primary", func(c *threeHosts) { c.State.Primary = "h3" }, cause.NoNewConnections},
+	})
+	checkHostsVariants(t, func(p *pass) bool { return p.views["h3"].down }, block, []hostsVariant[bool]{
+		{"a standby is down", nil, true},
+		{"the primary is not, so that it can switch over", func(c *threeHosts) { c.State.Primary = "h3" }, false},
 	})
 }
 
 func TestViewOfRejectedLogin(t *testing.T) {
-	rejected := func(p *pass) bool { return p.evidence(p.state.Backend("h1"), p.views["h1"].probes).views[0].rejected }
+	rejected := func(p *pass) bool { return p.evidence(p.state.Backend("h1"), p.views["h1"].probes).Views[0].Rejected }
 	certificate := func(f cluster.CertificateFault) func(*threeHosts) {
 		return func(c *threeHosts) {
 			c.probe("m1", "h1").LoginRefused, c.reports["m1"].Certificates = "", []cluster.CertificateFault{f}

@@ -59,3 +59,19 @@ func (in *Input) loginFailed(member, backend string) bool {
 	}
 	return false
 }
+
+// newBlockage reports whether a member has just found a blockage of new connections. All members should then test their
+// logins, so that the leader learns which hosts it affects.
+func (in *Input) newBlockage() bool {
+	isNew := func(b cluster.Blockage) bool {
+		return b.Of != cluster.LargePackets && b.Within(in.timers().BlockageJudged())
+	}
+	for member, r := range in.Reports {
+		toMember := slices.ContainsFunc(r.MemberLinks, func(l cluster.MemberLink) bool { return isNew(l.Blockage) })
+		toServer := slices.ContainsFunc(r.Probes, func(s cluster.ProbeResult) bool { return isNew(s.Evidence.Blockage) })
+		if in.present(member) && (toMember || toServer) {
+			return true
+		}
+	}
+	return false
+}

@@ -33,9 +33,9 @@ func (p *prober) recordEvidence(a outcome) {
 func (p *prober) evidence(now time.Time, seen *serverInfo) cluster.Evidence {
 	p.mu.Lock()
 	answered, asked, unreached, noLogin := p.mu.answered, p.mu.failed, p.mu.unreached, p.mu.noLogin
-	blockage := p.mu.blockage.Report(now)
+	blockage, large := p.mu.blockage.Report(now), p.mu.exchangedLarge
 	p.mu.Unlock()
-	e := cluster.Evidence{Unacknowledged: since(now, unreached), NoLogin: since(now, noLogin), Blockage: blockage}
+	e := cluster.Evidence{Unacknowledged: since(now, unreached), NoLogin: since(now, noLogin), Blockage: blockage, ExchangedLarge: since(now, large)}
 	if c := p.retained.Load(); c != nil && !c.Ended() {
 		// While the probe connection is open, measure the server's silence from the query that is pending on
 		// it. That query may still get a response, while a failed login cannot.

@@ -48,6 +48,8 @@ type Monitor struct {
 
 	walOptional func() bool // nil unless AllowMissingPositions was called
 	watched     watchedSettings
+	// losesPackets is nil unless WatchPackets was called.
+	losesPackets func() (backends []string)
 
 	observations atomic.Pointer[map[string]cluster.Observation]
 
@@ -139,6 +141,9 @@ func (m *Monitor) Run(ctx context.Context) error {
 	var all sync.WaitGroup
 	defer all.Wait()
 	all.Go(func() { m.sampler.run(ctx) })
+	if m.losesPackets != nil {
+		all.Go(func() { m.testPackets(ctx) })
+	}
 	runEach(ctx, (*prober).run, &m.replaced, func() []*prober { return slices.Collect(maps.Values(*m.probers.Load())) })
 	return nil
 }

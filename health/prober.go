@@ -75,7 +75,8 @@ type prober struct {
 		unreached time.Time
 		noLogin   time.Time // start of the first unanswered login since the last answered one
 
-		blockage cluster.BlockageWatch // of new connections, while the retained one works
+		blockage       cluster.BlockageWatch // of new connections, while the retained one works
+		exchangedLarge time.Time             // see cluster.Evidence
 
 		reconnected time.Time      // see cluster.Observation
 		peer        netip.AddrPort // see cluster.Observation

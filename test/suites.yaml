@@ -35,8 +35,8 @@ names:
     internal/postgres/loginlog internal/postgres/pgaddr
   routing: lb internal/routing
   decisions: >-
-    failover failover/agent/plan internal/cluster internal/cluster/cause internal/cluster/planned internal/cluster/timing
-    watchdog/lease watchdog/takeover
+    failover failover/agent/plan failover/internal/... internal/cluster internal/cluster/cause internal/cluster/planned
+    internal/cluster/timing watchdog/lease watchdog/takeover
   members: >-
     cmd/pgproxy/internal/member watchdog watchdog/vip health internal/outcome internal/host/suspend
     internal/joining/identity internal/network/dialfault internal/network/hostnames internal/postgres/pgprobe

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 )
 
 // Blockage describes a path on which an open connection still exchanges small messages, while a check of what a new
@@ -27,6 +29,9 @@ const (
 
 // Lasted reports whether the blockage continues, and has lasted for at least d.
 func (b Blockage) Lasted(d time.Duration) bool { return b.Of != "" && b.Ago == 0 && b.For >= d }
+
+// Within reports whether the blockage continues, and has begun within the last d.
+func (b Blockage) Within(d time.Duration) bool { return b.Lasted(0) && b.For < d }
 
 // blockageMemory is how long a member reports a blockage after its end. A fault of all hosts ends on one path after
 // another, and the last of them must not look like the fault of one host. A member may need a new connection to see the
@@ -86,28 +91,43 @@ func (r Report) BlockageToMember(member string) (b Blockage) {
 	return b
 }
 
-// BlockageToServer returns the blockage between the reporting member and a server. The size of packets concerns a whole
-// network, so the link to the member on the server's host stands in for the server.
+// BlockageToServer returns the blockage between the reporting member and a server. The size of packets normally concerns
+// a whole network, so the link to the member on the server's host stands in for the server, until the server passes its own test.
 func (r Report) BlockageToServer(b *Backend) Blockage {
 	packets := r.BlockageToMember(b.Agent)
 	if i := slices.IndexFunc(r.MemberLinks, func(l MemberLink) bool { return l.To == b.Agent && sameHost(l.Address, b.Address) }); i >= 0 {
 		packets = r.MemberLinks[i].Blockage
 	}
-	connections := r.ConnectionsTo(b)
-	if packets.Of == LargePackets && (packets.Ago == 0 || connections.Of == "") {
+	e := r.evidenceOn(b)
+	if e.ExchangedLarge > 0 {
+		packets.For = min(packets.For, e.ExchangedLarge)
+	}
+	refuted := e.ExchangedLarge > 0 && e.ExchangedLarge < timing.PathCheckInterval+timing.PathCheckTimeout
+	if packets.Of == LargePackets && !refuted && (packets.Ago == 0 || e.Blockage.Of == "") {
 		return packets
 	}
-	return connections
+	return e.Blockage
+}
+
+// CanUse reports whether the member has no blockage on its way to b, and has had no long one lately. It cannot know that
+// before its first checks have ended, or while b does not respond to it.
+func (r Report) CanUse(b *Backend) bool {
+	blockage := r.BlockageToServer(b)
+	hasChecked := r.Up >= timing.PathCheckInterval+timing.PathCheckTimeout
+	responds := slices.ContainsFunc(r.Probes, func(s ProbeResult) bool { return s.Backend == b.Name && s.Alive })
+	return hasChecked && responds && !blockage.Lasted(0) && blockage.For < timing.OutageAfter
 }
 
 // ConnectionsTo returns the blockage of the reporting member's new connections to a server.
-func (r Report) ConnectionsTo(b *Backend) Blockage {
+func (r Report) ConnectionsTo(b *Backend) Blockage { return r.evidenceOn(b).Blockage }
+
+func (r Report) evidenceOn(b *Backend) Evidence {
 	for i := range r.Probes {
 		if p := &r.Probes[i]; p.Backend == b.Name && p.Address == b.Address {
-			return p.Evidence.Blockage
+			return p.Evidence
 		}
 	}
-	return Blockage{}
+	return Evidence{}
 }
 
 func sameHost(a, b string) bool {

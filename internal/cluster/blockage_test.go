@@ -83,12 +83,17 @@ func TestBlockageToServer(t *testing.T) {
 	failed := func(backend, address string) []ProbeResult {
 		return []ProbeResult{{Backend: backend, Address: address, Evidence: Evidence{Blockage: rejected}}}
 	}
+	exchanged := func(ago time.Duration) []ProbeResult {
+		return []ProbeResult{{Backend: "h2", Address: server.Address, Evidence: Evidence{ExchangedLarge: ago}}}
+	}
 	for situation, tt := range map[string]struct {
 		links  []MemberLink
 		probes []ProbeResult
 		want   Blockage
 	}{
 		"large packets and connections fail":  {own(packets), failed("h2", server.Address), packets},
+		"they reach the server":               {own(packets), exchanged(4 * time.Second), Blockage{}},
+		"they have until recently":            {own(packets), exchanged(6 * time.Second), Blockage{Of: LargePackets, For: 6 * time.Second}},
 		"large packets pass again":            {own(ended), failed("h2", server.Address), rejected},
 		"everything works again":              {own(ended), nil, ended},
 		"only the member rejects connections": {own(rejected), nil, Blockage{}},
@@ -99,6 +104,42 @@ func TestBlockageToServer(t *testing.T) {
 	} {
 		if got := (Report{MemberLinks: tt.links, Probes: tt.probes}).BlockageToServer(server); got != tt.want {
 			t.Errorf("%s: BlockageToServer = %+v, want %+v", situation, got, tt.want)
+		}
+	}
+}
+
+func TestBlockageWithin(t *testing.T) {
+	for b, want := range map[Blockage]bool{
+		{Of: LargePackets, For: time.Second}: true, {Of: LargePackets, For: time.Minute}: false, {Of: LargePackets, For: time.Second, Ago: 1}: false,
+	} {
+		if got := b.Within(time.Minute); got != want {
+			t.Errorf("%+v: Within(1m) = %t, want %t", b, got, want)
+		}
+	}
+}
+
+func TestCanUse(t *testing.T) {
+	server := &Backend{Name: "h2", Address: "10.0.0.2:5432"}
+	blockage := func(lasted, ago time.Duration) func(*Report) {
+		return func(r *Report) {
+			r.Probes[0].Evidence.Blockage = Blockage{Of: RejectedConnection, For: lasted, Ago: ago}
+		}
+	}
+	for situation, tt := range map[string]struct {
+		change func(*Report)
+		want   bool
+	}{
+		"the server responds":            {func(*Report) {}, true},
+		"it does not":                    {func(r *Report) { r.Probes[0].Alive = false }, false},
+		"only another server does":       {func(r *Report) { r.Probes[0].Backend = "h3" }, false},
+		"the member has just started":    {func(r *Report) { r.Up = 4 * time.Second }, false},
+		"a blockage has just begun":      {blockage(time.Second, 0), false},
+		"a long blockage has just ended": {blockage(9*time.Second, time.Second), false},
+		"a short one has just ended":     {blockage(time.Second, time.Second), true},
+	} {
+		r := Report{Up: time.Hour, Probes: []ProbeResult{{Backend: "h2", Address: server.Address, Alive: true}}}
+		if tt.change(&r); r.CanUse(server) != tt.want {
+			t.Errorf("%s: CanUse = %t, want %t", situation, !tt.want, tt.want)
 		}
 	}
 }

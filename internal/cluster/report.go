@@ -212,6 +212,9 @@ type Evidence struct {
 	Heard time.Duration `json:"heard,omitempty"`
 	// Blockage is set if new connections fail while the probe's connection works.
 	Blockage Blockage `json:"blockage,omitzero"`
+	// ExchangedLarge is the time since a new session last exchanged a large message with the backend, or 0. A member tries
+	// that only while it loses large packets on its link to the backend's host.
+	ExchangedLarge time.Duration `json:"exchanged_large,omitempty"`
 }
 
 // Link describes whether a member is able to hold one virtual IP.
@@ -439,7 +442,7 @@ type Local struct {
 	// SendersUnknown is true if the agent has not read the WAL senders of this primary, for example because it has just
 	// started. An empty Followers then means nothing.
 	SendersUnknown bool `json:"senders_unknown,omitempty"`
-	// CaughtUp lists the Followers that lack at most a moment of WAL. It is set only while there is no Guarantee.
+	// CaughtUp lists the Followers that lack at most a moment of WAL. It is set only while there is no Guarantee, or a standby is Stalled.
 	CaughtUp []string `json:"caught_up,omitempty"`
 	// OwnSyncNames is true if the operator has set synchronous_standby_names on this primary, even if pgproxy's value
 	// overrides it. SyncReceivers has the application_names that this value lets confirm commits, and that belong to

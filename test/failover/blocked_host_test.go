@@ -117,3 +117,25 @@ func TestPoolOfForgottenConnections(t *testing.T) {
 	}
 	p.says(p.h2, "status", "primary h1")
 }
+
+// TestBlockedMemberKeepsItsPrimary drops large packets only on the members' port of the primary's host, and then on all ports.
+func TestBlockedMemberKeepsItsPrimary(t *testing.T) {
+	p := startBlockable(t, "")
+	p.filter("tcp dport 9000 meta length > 1000 drop")
+	p.says(p.h2, "status", "member h2: small packets pass", "member h3: small packets pass")
+	// The leader has 13 s for a switchover or a failover.
+	for began := time.Now(); time.Since(began) < 16*time.Second; {
+		p.writes()
+	}
+	if events, err := p.h2.PCP(t.Context(), "events"); err != nil || strings.Contains(events, "blocked") {
+		t.Fatalf("the events are (%v)\n%s\nwant no change of the primary", err, events)
+	}
+	p.says(p.h2, "status", "primary h1")
+	p.filter("meta length > 1000 drop")
+	p.says(p.h2, "events", "large packets do not pass")
+	await.Until(t, "another primary", func(ctx context.Context) error {
+		out, _ := p.h2.PCP(ctx, "status") // It fails while the cluster has a problem.
+		return await.Equal(strings.Contains(out, "primary h2") || strings.Contains(out, "primary h3"), true)
+	})
+	p.writes()
+}

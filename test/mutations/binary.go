@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -52,7 +53,7 @@ func mutationSwitch(id int, neutral, value bool) bool {
 // A binary is the test program of a package, with a switch for each condition. A condition's ID is its index.
 type binary struct {
 	program string
-	dir     string // of the package
+	dir     string // of the tests
 }
 
 // build compiles the tests of the package in dir. It writes only to the directory scratch.
@@ -78,8 +79,8 @@ func build(ctx context.Context, dir string, conditions []*condition, scratch str
 	if err := os.WriteFile(overlayFile, overlay, 0o600); err != nil {
 		return binary{}, err
 	}
-	b := binary{program: filepath.Join(scratch, "tests"), dir: dir}
-	out, err := exec.CommandContext(ctx, "go", "test", "-c", "-vet=off", "-overlay", overlayFile, "-o", b.program, "./"+dir).CombinedOutput()
+	b := binary{program: filepath.Join(scratch, "tests"), dir: testedBy(dir)}
+	out, err := exec.CommandContext(ctx, "go", "test", "-c", "-vet=off", "-overlay", overlayFile, "-o", b.program, "./"+b.dir).CombinedOutput()
 	if err != nil {
 		return binary{}, fmt.Errorf("compile the tests: %w\n%s", err, out)
 	}
@@ -87,6 +88,15 @@ func build(ctx context.Context, dir string, conditions []*condition, scratch str
 		return binary{}, errors.New("it has no tests")
 	}
 	return b, nil
+}
+
+// testedBy returns the package whose tests cover the one in dir. An internal package without tests relies on its parent's.
+func testedBy(dir string) string {
+	if tests, _ := filepath.Glob(dir + "/*_test.go"); len(tests) > 0 { // the pattern is well-formed
+		return dir
+	}
+	parent, _, _ := strings.Cut(dir, "/internal/")
+	return parent
 }
 
 // instrument returns the source of each file, with a call of the switch around each condition. Line numbers do not change.

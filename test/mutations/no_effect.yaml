@@ -52,16 +52,6 @@
   condition: '!ok || !p.seenAsPrimary(o)'
   argument: The prober reports a role only if the probe ran its query. The operand is a second safeguard against adopting a server that does not.
 - package: failover
-  function: pass.whyBlocked
-  operand: 'other.Name != b.Name'
-  condition: 'other.Name != b.Name && other.Up() && len(users) >= p.majority()'
-  argument: Each member in why.Members has a lasting blockage to b, so canUse is false for b. The operand states that the rule needs another server.
-- package: failover
-  function: pass.whyBlocked
-  operand: 'len(why.Members) < p.majority()'
-  condition: '!p.managed() || len(why.Members) < p.majority() || !slices.ContainsFunc(p.activeBackends(), isUsable)'
-  argument: isUsable needs a majority among why.Members. The operand states the first half of the rule, and saves that search.
-- package: failover
   function: replaceBlockedPrimary
   operand: 'p.state.Operation != nil'
   condition: 'old == nil || p.state.Operation != nil || p.state.OnDisk(old.Name) || p.agentReport(old) == nil'
@@ -71,10 +61,10 @@
   operand: 'len(sound) == len(reported)'
   condition: 'best != nil || len(sound) == len(reported)'
   argument: Without a pending rebuild, the second call of mostAdvanced has the same arguments and result. The operand saves that call.
-- package: failover
+- package: failover/internal/evidence
   function: hostLost
-  operand: 'e.voters >= 3'
-  condition: 'memberGivenUp && e.voters >= 3'
+  operand: 'e.Voters >= 3'
+  condition: 'memberGivenUp && e.Voters >= 3'
   argument: A silent voter has no view, so fewer than three voters leave no majority of views. The operand states the rule for a pair.
 - package: failover
   function: quarantineKeptCommits

@@ -52,6 +52,9 @@ func (Timers) PathLost() time.Duration { return minAbsence }
 // a role (S4). It allows for several checks.
 func (t Timers) Blocked() time.Duration { return max(8*time.Second, t.GiveUp()+PathCheckTimeout) }
 
+// BlockageJudged returns the age of a blockage at which the leader has a verdict, because all members have checked their paths.
+func (t Timers) BlockageJudged() time.Duration { return t.Blocked() + PathCheckTimeout }
+
 // Resigned returns how long a leader that has resigned leaves the election to the other members.
 func (t Timers) Resigned() time.Duration { return max(OutageAfter, 10*t.Heartbeat()) }
 

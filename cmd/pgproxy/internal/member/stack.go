@@ -279,6 +279,15 @@ func (s *stack) newMonitor() (*health.Monitor, error) {
 		return nil, err
 	}
 	monitor.SetCluster(s.watchdog)
+	monitor.WatchPackets(func() (backends []string) {
+		links := cluster.Report{MemberLinks: s.watchdog.Links()}
+		for _, b := range s.watchdog.State().Backends {
+			if links.BlockageToServer(&b).Lasted(0) {
+				backends = append(backends, b.Name)
+			}
+		}
+		return backends
+	})
 	monitor.AllowMissingPositions(func() bool { return !needsPositions(s.running.Load().Config) })
 	monitor.SetMembers(func() int {
 		if w := s.running.Load().Watchdog; w != nil {

@@ -186,8 +186,10 @@ func (k *Keeper) reconcile(ctx context.Context, watch *replicationWatch, managin
 	if v.Primary {
 		now.followers, now.stalled, now.renamed = v.Followers(), v.StalledStandbys(), v.Renamed()
 	}
-	if v.Primary && v.State.Guarantee == nil {
-		now.caughtUp, now.receivers = v.CaughtUp(watch.recentWAL(flushed, time.Now())), v.Receivers()
+	if recent := watch.recentWAL(flushed, time.Now()); v.Primary && v.State.Guarantee == nil {
+		now.caughtUp, now.receivers = v.CaughtUp(recent), v.Receivers()
+	} else if len(now.stalled) > 0 {
+		now.caughtUp = v.CaughtUp(recent)
 	}
 	if step.Changed {
 		k.deps.Log.Warn("synchronous_standby_names was changed outside pgproxy; restoring it", "to", v.Setting, "back", *step.Set)
