@@ -126,4 +126,8 @@ func TestHiddenDamage(t *testing.T) {
 	if got, err := h1.agent.Defects(t.Context()); err != nil || len(got) > 0 {
 		t.Errorf("after a comment was added to pg_hba.conf, the defects are %v (%v), want none", got, err)
 	}
+	// The agent's periodic queries have run by now, and would have logged the absent file of include_if_exists.
+	if log, err := os.ReadFile(h1.cfg.LogFile); err != nil || strings.Contains(string(log), "pg_file_settings") {
+		t.Errorf("the server log is (%v)\n%s\nwant no line from a query of pg_file_settings", err, log)
+	}
 }

@@ -257,7 +257,7 @@ func (w *replicationWatch) recentWAL(flushed cluster.LSN, now time.Time) cluster
 
 // configuredQuery returns synchronous_standby_names from postgresql.auto.conf, and from the other sources. An empty value
 // on the command line is returned in quotes, because it is a choice that pgproxy cannot override.
-const configuredQuery = `WITH files AS MATERIALIZED (
+const configuredQuery = query.Quietly + `WITH files AS MATERIALIZED (
 	SELECT setting, seqno, sourcefile LIKE '%/postgresql.auto.conf' AS auto FROM pg_file_settings WHERE lower(name) = 'synchronous_standby_names')
 SELECT (SELECT setting FROM files WHERE auto ORDER BY seqno DESC LIMIT 1), coalesce(
 	(SELECT coalesce(nullif(setting, ''), '""') FROM pg_settings WHERE name = 'synchronous_standby_names' AND source = 'command line'),
