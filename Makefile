@@ -180,6 +180,8 @@ lint: $(TOOLS)/.installed ## run gofumpt, gofmt, go vet, staticcheck and apidiff
 	@unformatted=$$($(LESS_GC) "$$(go env GOROOT)/bin/gofmt" -l .) || exit 1; if [ -n "$$unformatted" ]; then echo "not formatted by gofmt (where gofumpt disagrees, split the table with an empty line):"; echo "$$unformatted"; exit 1; fi
 	$(COMPILE) go vet -vettool=$(TOOLS)/vet ./...
 	$(COMPILE) tools/api/check.sh $(TOOLS)/apidiff
+	@# These modules import the product's packages, so a new dependency must reach them too.
+	go -C lb/pgquerytest mod tidy -diff && go -C test/acceptance mod tidy -diff
 
 .PHONY: api-baseline
 api-baseline: $(TOOLS)/.installed ## record the Go API that make lint compares with
