@@ -20,6 +20,8 @@ import (
 const (
 	// handOverTimeout is how long leave waits for another standby to become the synchronous one.
 	handOverTimeout = 5 * time.Second
+	// electionTimeout is how long leave waits for the members to elect a leader.
+	electionTimeout = 10 * time.Second
 	// operationTimeout is how long leave waits for a failover or switchover that is in progress.
 	operationTimeout = 30 * time.Second
 	// slotTimeout is how long leave waits for the agents to drop the slots of this host's server.
@@ -37,13 +39,26 @@ func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, leaverVi
 		local = local.Cluster("main")
 	}
 	d := leaverView{member: l.cfg.Name, backend: host.OwnBackend(l.cfg).Name}
-	if d.cluster, err = local.Watchdog(ctx); host.IgnoreCutOff(err) == nil {
+	if err = d.readMembers(ctx, local.Watchdog); host.IgnoreCutOff(err) == nil {
 		d.nodes, err = local.Nodes(ctx)
 	}
 	if host.IgnoreCutOff(err) != nil {
 		return err
 	}
 	return do(local, d)
+}
+
+// readMembers sets d.cluster. It waits for the end of an election, during which a working member has no quorum. The
+// error of a member that has really lost its majority ends that wait.
+func (d *leaverView) readMembers(ctx context.Context, read func(context.Context) (pcp.Watchdog, error)) (err error) {
+	// After the timeout, the caller reports the missing majority.
+	_ = dialog.Await(ctx, electionTimeout, func(ctx context.Context) error {
+		if d.cluster, err = read(ctx); err == nil && !d.cluster.Quorum && d.self() != nil {
+			return errors.New("the members are electing a leader")
+		}
+		return nil
+	})
+	return err
 }
 
 // complete adds the fields that leaverView.refusal needs.
