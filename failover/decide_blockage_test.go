@@ -80,6 +80,13 @@ func TestBlockageFailoverWaitsForSwitchover(t *testing.T) {
 	})
 }
 
+func TestBlockedPrimaryKeepsItsStandbys(t *testing.T) {
+	checkHostsVariants(t, func(p *pass) bool { return p.aboutToBeReplaced(p.state.Backend("h1")) }, nil, []hostsVariant[bool]{
+		{"nothing is blocked", nil, false},
+		{"the failover waits for a switchover", losePackets(12 * time.Second), true},
+	})
+}
+
 // losePackets returns a change after which m2 and m3 have exchanged no large message with m1 for d.
 func losePackets(d time.Duration) func(*threeHosts) {
 	return func(c *threeHosts) {
@@ -179,6 +186,7 @@ func TestBlockageOfOneLink(t *testing.T) {
 		{"connections have long failed", link(cluster.RejectedConnection, time.Minute, 0), signs{}},
 		{"they succeed again", link(cluster.RejectedConnection, time.Second, time.Second), signs{}},
 		{"the report is stale", func(c *threeHosts) { connections(c); c.lastReported("m3", time.Second) }, signs{}},
+		{"so is that of lost packets", func(c *threeHosts) { packets(c); c.lastReported("m3", time.Second) }, signs{}},
 	})
 }
 

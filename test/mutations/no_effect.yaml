@@ -66,6 +66,11 @@
   operand: 'e.Voters >= 3'
   condition: 'memberGivenUp && e.Voters >= 3'
   argument: A silent voter has no view, so fewer than three voters leave no majority of views. The operand states the rule for a pair.
+- package: failover/internal/evidence
+  function: Server.hasRunFor
+  operand: 'e.Local != nil'
+  condition: 'e.Local != nil && e.RunningFor >= d'
+  argument: RunningFor is 0 without a report. The operand keeps the rule from relying on a duration above 0.
 - package: failover
   function: quarantineKeptCommits
   operand: 'p.state.KeepsCommits(b.Name)'
