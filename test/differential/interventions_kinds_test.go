@@ -123,7 +123,9 @@ func (r *round) killProcess() bool {
 	})
 	// If the server restarts slowly, a repetition shows only in the error.
 	blamed := slices.Contains(s.codes, "57P02") || slices.Contains(s.codes, "08007") || slices.Contains(s.codes, "57014")
-	if len(killed) > 1 || len(killed) == 1 && !blamed {
+	// A process that has just sent rows gets no blame (see compatibility.md), and its batch cannot have been repeated.
+	sentRows := slices.ContainsFunc(s.responses, func(b batchResponse) bool { return b.code == "40001" && len(b.rows) > 0 })
+	if len(killed) > 1 || len(killed) == 1 && !blamed && !sentRows {
 		r.t.Errorf("the statement has crashed %d processes and has the errors %v, want one process and 57P02 or 08007", len(killed), s.codes)
 	}
 	r.awaitHealthy()
