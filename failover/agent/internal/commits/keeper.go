@@ -42,8 +42,12 @@ type Keeper struct {
 	quiet atomic.Pointer[[]cluster.Stretch]
 
 	// Only Run uses the remaining fields.
-	readings  map[string]*Reading // by the name of the standby's slot
-	timeline  uint32              // of the readings
+	readings map[string]*reading // by the name of the standby's slot
+	timeline uint32              // of the readings
+}
+
+type reading struct {
+	Reading
 	restUntil time.Time
 }
 
@@ -76,13 +80,13 @@ func (k *Keeper) look(ctx context.Context) {
 	s := k.deps.State()
 	wal, ok := k.deps.WAL()
 	if !ok || s.Primary != k.deps.Backend || s.Marks.Commits == nil || !s.LimitsLoss() || wal.Timeline != k.timeline {
-		k.readings, k.timeline = map[string]*Reading{}, wal.Timeline
+		k.readings, k.timeline = map[string]*reading{}, wal.Timeline
 		k.quiet.Store(nil)
 		return
 	}
 	for slot, from := range k.laggingSlots(ctx, s) {
 		if k.readings[slot] == nil {
-			k.readings[slot] = new(Reading)
+			k.readings[slot] = new(reading)
 		}
 		k.read(ctx, k.readings[slot], wal, from)
 	}
@@ -95,9 +99,9 @@ func (k *Keeper) look(ctx context.Context) {
 }
 
 // read continues the reading for a standby whose position is from.
-func (k *Keeper) read(ctx context.Context, r *Reading, wal WAL, from cluster.LSN) {
+func (k *Keeper) read(ctx context.Context, r *reading, wal WAL, from cluster.LSN) {
 	began := time.Now()
-	if began.Before(k.restUntil) {
+	if began.Before(r.restUntil) {
 		return
 	}
 	wal.End = min(wal.End, max(from, r.Quiet.To)+readLimit)
@@ -105,7 +109,7 @@ func (k *Keeper) read(ctx context.Context, r *Reading, wal WAL, from cluster.LSN
 		k.deps.Log.Info("cannot tell whether the WAL that a standby lacks has commits; assuming that it has", "from", from, "err", err)
 	}
 	if r.Ended {
-		k.restUntil = time.Now().Add(restFactor * time.Since(began))
+		r.restUntil = time.Now().Add(restFactor * time.Since(began))
 	}
 }
 

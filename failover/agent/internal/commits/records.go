@@ -74,6 +74,7 @@ type transactions struct {
 	firstWhole uint32
 	wrote      map[uint32]bool // open transactions with a record that is not harmless
 	end        cluster.LSN     // where the sequence continues
+	doubtful   bool            // the last commit counts only because the sequence may lack its first records
 }
 
 // commits returns true if r, the next record, commits an application's transaction.
@@ -85,6 +86,7 @@ func (t *transactions) commits(r record) bool {
 			t.firstWhole = uint32(next)
 		}
 	case r.manager == "Transaction" && r.kind == "COMMIT_PREPARED":
+		t.doubtful = false
 		return true
 	case r.manager == "Transaction" && (r.kind == "COMMIT" || r.kind == "ABORT"):
 		mayBeCut := len(r.desc) > maxLine/2
@@ -94,6 +96,7 @@ func (t *transactions) commits(r record) bool {
 			wrote = wrote || t.wrote[xid]
 			delete(t.wrote, xid)
 		}
+		t.doubtful = !wrote
 		return r.kind == "COMMIT" && (wrote || !whole)
 	case r.xid != 0 && !t.wrote[r.xid] && !r.harmless():
 		if t.wrote == nil {

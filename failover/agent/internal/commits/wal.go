@@ -102,32 +102,52 @@ type Reading struct {
 	// Quiet has no such commit. If Ended is true, one follows it, or the WAL after it cannot be read.
 	Quiet cluster.Stretch
 	Ended bool
+	began cluster.LSN // the first position that open has seen
 	open  transactions
 }
+
+// maxLeadIn is about how much of the WAL before a standby's position a Reading searches for the beginning of a transaction.
+const maxLeadIn = 1 << 30
 
 // Continue extends r.Quiet as far as w allows. It begins again at from, the standby's position, if that is outside r.Quiet.
 func (r *Reading) Continue(ctx context.Context, w WAL, from cluster.LSN) error {
 	if from < r.Quiet.From || from > r.Quiet.To {
-		*r = Reading{Quiet: cluster.Stretch{From: from, To: from}, open: transactions{end: w.leadIn(from)}}
+		*r = Reading{Quiet: cluster.Stretch{From: from, To: from}}
+		r.beginAt(w.leadIn(from))
 	}
-	if r.Ended {
-		return nil
+	for !r.Ended {
+		var commit cluster.LSN
+		end, err := w.read(ctx, &r.open, r.open.end, r.Quiet.To, func(c record) bool {
+			commit = c.start
+			return false
+		})
+		r.Quiet.To, r.Ended = max(r.Quiet.To, cmp.Or(commit, end)), commit != 0 || err != nil
+		if err != nil || commit == 0 || !r.open.doubtful {
+			return err
+		}
+		// The server lists its transactions only every 15 s, which can be many segments during a bulk load.
+		read := r.Quiet.From - r.began
+		if earlier := w.before(r.began, 3*read); earlier < r.began && read < maxLeadIn/2 {
+			r.beginAt(earlier)
+		}
 	}
-	var commit cluster.LSN
-	end, err := w.read(ctx, &r.open, r.open.end, r.Quiet.To, func(c record) bool {
-		commit = c.start
-		return false
-	})
-	r.Quiet.To, r.Ended = max(r.Quiet.To, cmp.Or(commit, end)), commit != 0 || err != nil
-	return err
+	return nil
+}
+
+func (r *Reading) beginAt(start cluster.LSN) {
+	r.began, r.open, r.Ended = start, transactions{end: start}, false
 }
 
 // leadIn returns a position before from at which reading can start, to see the beginnings of the open transactions.
 func (w WAL) leadIn(from cluster.LSN) cluster.LSN {
 	size := cluster.LSN(w.Segment)
-	start := from - from%size
-	if start >= size && w.has(start-size) {
-		return start - size
+	return w.before(from-from%size, size)
+}
+
+// before returns the start of the earliest segment that pg_wal has within the given distance before the segment at start.
+func (w WAL) before(start, distance cluster.LSN) cluster.LSN {
+	for size := cluster.LSN(w.Segment); distance >= size && start >= size && w.has(start-size); distance -= size {
+		start -= size
 	}
 	return start
 }
@@ -142,7 +162,7 @@ func (w WAL) has(at cluster.LSN) bool {
 	return disk.Exists(filepath.Join(w.DataDir, "pg_wal", pgwal.FileName(w.fileTimeline(at), uint64(at)/w.Segment, w.Segment)))
 }
 
-// read reads the records from start on, and calls commit for each commit of an application at or after from, until
+// read reads the records from start on, and calls commit for each commit of an application that ends after from, until
 // that returns false. It returns the end of the last record that it has read, also with ErrDamaged. open has the
 // transactions that are open at start, as far as they are known.
 func (w WAL) read(ctx context.Context, open *transactions, start, from cluster.LSN, commit func(record) bool) (end cluster.LSN, err error) {
@@ -166,7 +186,7 @@ func (w WAL) read(ctx context.Context, open *transactions, start, from cluster.L
 		if end = datadir.RecordEnd(r.start, r.length, w.Segment); r.manager == "XLOG" && r.kind == "SWITCH" {
 			end = (end + size - 1) / size * size
 		}
-		if open.end = end; open.commits(r) && r.start >= from && !commit(r) {
+		if open.end = end; open.commits(r) && end > from && !commit(r) {
 			stop()
 		}
 	}

@@ -147,6 +147,24 @@ func TestReadingContinues(t *testing.T) {
 	check(&r, message+10000, wal.End, message+30000, passed, true)
 }
 
+// TestReadingLooksFurtherBack reads the commit of a write probe that is far from any list of the running transactions.
+func TestReadingLooksFurtherBack(t *testing.T) {
+	s := startServer(t)
+	s.position()
+	const fill = "SELECT pg_logical_emit_message(false, 'load', 'x'), pg_switch_wal()"
+	s.exec(fill, fill, fill, fill)
+	text, err := s.QueryValue(t.Context(), "postgres", "SELECT pg_current_wal_flush_lsn()::text")
+	from, parseErr := cluster.ParseLSN(text)
+	if err := errors.Join(err, parseErr); err != nil {
+		t.Fatal(err)
+	}
+	s.exec("SELECT pg_logical_emit_message(true, 'pgproxy', '')")
+	var r Reading
+	if wal := s.wal(); r.Continue(t.Context(), wal, from) != nil || r.Ended || r.Quiet.To != wal.End {
+		t.Errorf("the reading is %+v, want no commit up to %v", r, wal.End)
+	}
+}
+
 func TestSpan(t *testing.T) {
 	s := startServer(t)
 	from := s.position()
