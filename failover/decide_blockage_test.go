@@ -122,11 +122,19 @@ func TestBlockedSwitchoverFallsBackToFailover(t *testing.T) {
 		c.Known.Phase = c.ago(5 * time.Second)
 	}
 	informed := func(c *threeHosts) { c.reports["m1"].Epoch = c.State.Epoch }
+	stopped := func(end cluster.LSN) func(*threeHosts) {
+		return func(c *threeHosts) {
+			l := c.local("m1")
+			l.Operation, l.Stopped, l.End = c.State.Operation.ID, true, end
+		}
+	}
 	ordered := func(c *threeHosts) { c.State.Operation.Cause = nil }
 	checkHostsVariants(t, state, begin, []hostsVariant[string]{
 		{"the primary's member has not learned of the switchover", nil, "failover barrier"},
 		{"it still has time", func(c *threeHosts) { c.Known.Phase = c.ago(4 * time.Second) }, "switchover checkpoint"},
-		{"it takes part", informed, "switchover checkpoint"},
+		{"it takes part, and the checkpoint has had 5 s", informed, "switchover drain"},
+		{"the checkpoint still has time", func(c *threeHosts) { informed(c); c.Known.Phase = c.Now }, "switchover checkpoint"},
+		{"the target is far behind", func(c *threeHosts) { informed(c); c.local("m1").End += 2 * maxLag }, "failover barrier"},
 		{"it has fallen silent since", func(c *threeHosts) { informed(c); c.lastReported("m1", time.Minute) }, "failover barrier"},
 		{"an operator has ordered the switchover", ordered, "switchover checkpoint"},
 	})
@@ -136,6 +144,8 @@ func TestBlockedSwitchoverFallsBackToFailover(t *testing.T) {
 	}, []hostsVariant[string]{
 		{"the primary has not stopped", nil, "failover detach"},
 		{"it still has time", func(c *threeHosts) { c.Known.Phase = c.ago(time.Second) }, "switchover stop"},
+		{"it has stopped, and sent all WAL", stopped(100), "switchover promote"},
+		{"it has stopped, but the WAL does not pass", stopped(200), "failover detach"},
 		{"its stop has failed", func(c *threeHosts) {
 			c.Known.Phase, c.local("m1").Operation, c.local("m1").Failed = c.Now, c.State.Operation.ID, "no"
 		}, "failover detach"},
@@ -154,6 +164,7 @@ func TestBlockageSwitchover(t *testing.T) {
 		{"the primary admits no new connection", nil, "h2"},
 		{"large packets do not pass either", losePackets(9 * time.Second), "h2"},
 		{"the first standby cannot write", func(c *threeHosts) { c.local("m2").Storage = "its disk is full" }, "h3"},
+		{"it confirms no WAL", func(c *threeHosts) { c.local("m1").Stalled = []string{"h2"} }, "h3"},
 		{"its disk hangs", func(c *threeHosts) { c.local("m2").DiskHangs = 3 * time.Second }, "h3"},
 		{"it is far behind", func(c *threeHosts) { c.probes("h2", func(s *cluster.ProbeResult) { s.LagBytes = 2 * maxLag }) }, "h3"},
 		{"it is blocked too", func(c *threeHosts) { c.block("h2", cluster.RejectedConnection, time.Second, "m1", "m3") }, "h3"},

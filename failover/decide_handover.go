@@ -33,7 +33,10 @@ func replaceBlockedPrimary(p *pass) {
 	if f.Verdict != evidence.Blocked || p.in.Now.Sub(p.in.Known.Began) < switchoverPause {
 		return
 	}
-	usable := func(s planned.Standby) bool { return p.keepsUp(s) && p.usableByMajority(p.state.Backend(s.Name)) }
+	usable := func(s planned.Standby) bool {
+		b := p.state.Backend(s.Name)
+		return p.keepsUp(s) && !p.stalled(b) && p.usableByMajority(b)
+	}
 	if target, _ := p.handoverTarget(old, usable); target != "" {
 		p.propose(cluster.Command{Kind: cluster.KindBegin, Backend: old.Name, Operation: cluster.Switchover, Target: target, Cause: f.Cause})
 	}

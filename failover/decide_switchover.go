@@ -20,7 +20,9 @@ func finishCheckpointPhase(p *pass) {
 		return
 	}
 	awaited := p.bothAgentsReport(o) && p.targetMustCatchUp(o)
-	late := p.timeInPhase() >= max(p.in.StopWait, p.in.PromoteWait)
+	// New clients cannot use a blocked primary, even if the write probes succeed.
+	urgent := forBlockage(o) && p.timeInPhase() >= switchoverChance
+	late := urgent || p.timeInPhase() >= max(p.in.StopWait, p.in.PromoteWait)
 	// The primary of an automatic switchover goes away or is useless, so no lag cancels it.
 	lagAccepted := late && o.Cause.Is(cause.HostShutdown, cause.CannotWrite)
 	far := awaited && p.targetFarBehind(o) && !lagAccepted
@@ -40,7 +42,7 @@ func finishCheckpointPhase(p *pass) {
 		p.wait("%s: %s is replaying WAL", o.Kind, o.Target)
 	case p.timeInPhase() < restoreCommandWait && p.standbyRestores():
 		p.wait("%s: the standbys are suspending their restore_command", o.Kind)
-	case p.bothAgentsReport(o) && !p.awaitsCheckpoint(o):
+	case p.bothAgentsReport(o) && (urgent || !p.awaitsCheckpoint(o)):
 		p.advance(cluster.PhaseDrain, "", "")
 	default:
 		p.wait("%s: %s is writing a checkpoint", o.Kind, o.Old)
@@ -199,18 +201,19 @@ func finishStopPhase(p *pass) {
 	stopped := l.ReportsOn(o) && l.Stopped
 	failed := l.ReportsOn(o) && l.Failed != ""
 	stuck := p.stopOverdue(o) && !stopped
+	sentAll := stopped && l.End != 0 && target.HasWAL(p.state.Timeline, l.End)
 	switch {
 	case o.InPlace() && stopped:
 		p.advance(cluster.PhaseRestart, "", "")
 	case p.continuesAsFailover(o, l, failed || stuck):
 		p.advance(cluster.PhaseDetach, "", o.Old+" cannot write its files, and so cannot shut down cleanly")
-	case forBlockage(o) && (failed || stuck):
+	case forBlockage(o) && !sentAll && (failed || p.timeInPhase() >= p.in.StopWait):
 		p.advance(cluster.PhaseDetach, "", o.Old+" did not stop in time")
 	case failed:
 		p.advance(cluster.PhaseRestart, "", l.Failed)
 	case stopped && p.views[o.Target].down:
 		p.advance(cluster.PhaseRestart, "", o.Target+" is lost")
-	case stopped && l.End != 0 && target.HasWAL(p.state.Timeline, l.End):
+	case sentAll:
 		if o.Kind == cluster.MajorUpgrade {
 			p.propose(cluster.Command{
 				Kind: cluster.KindAdvance, Phase: cluster.PhaseConvert, Logs: p.knownWALEnds(), Cause: &cause.Cause{Code: cause.ReceivedAllWAL, Standby: o.Target},

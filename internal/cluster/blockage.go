@@ -93,12 +93,13 @@ func (r Report) BlockageToMember(member string) (b Blockage) {
 
 // BlockageToServer returns the blockage between the reporting member and a server. The size of packets normally concerns
 // a whole network, so the link to the member on the server's host stands in for the server, until the server passes its own test.
-func (r Report) BlockageToServer(b *Backend) Blockage {
+func (r Report) BlockageToServer(b *Backend) Blockage { return r.blockageTo(b, r.evidenceOn(b)) }
+
+func (r Report) blockageTo(b *Backend, e Evidence) Blockage {
 	packets := r.BlockageToMember(b.Agent)
 	if i := slices.IndexFunc(r.MemberLinks, func(l MemberLink) bool { return l.To == b.Agent && sameHost(l.Address, b.Address) }); i >= 0 {
 		packets = r.MemberLinks[i].Blockage
 	}
-	e := r.evidenceOn(b)
 	if e.ExchangedLarge > 0 {
 		packets.For = min(packets.For, e.ExchangedLarge)
 	}
@@ -112,7 +113,8 @@ func (r Report) BlockageToServer(b *Backend) Blockage {
 // CanUse reports whether the member has no blockage on its way to b, and has had no long one lately. It cannot know that
 // before its first checks have ended, or while b does not respond to it.
 func (r Report) CanUse(b *Backend) bool {
-	blockage := r.BlockageToServer(b)
+	// The server's own test does not count, because it succeeds as soon as a fault of all hosts begins to end.
+	blockage := r.blockageTo(b, Evidence{Blockage: r.ConnectionsTo(b)})
 	hasChecked := r.Up >= timing.PathCheckInterval+timing.PathCheckTimeout
 	responds := slices.ContainsFunc(r.Probes, func(s ProbeResult) bool { return s.Backend == b.Name && s.Alive })
 	return hasChecked && responds && !blockage.Lasted(0) && blockage.For < timing.OutageAfter
@@ -128,6 +130,31 @@ func (r Report) evidenceOn(b *Backend) Evidence {
 		}
 	}
 	return Evidence{}
+}
+
+// FollowedAt returns the last time at which all other servers were seen streaming from the primary, or the zero time. None
+// of them can have been promoted then. That stands in for the confirmation of another member (S7), but only while the
+// reporting member's links show that those members run and that a blockage keeps it from them.
+func (r Report) FollowedAt(s *State, seen map[string]Observation) (at time.Time) {
+	blocked := map[string]bool{}
+	for _, l := range r.MemberLinks {
+		if r.BlockageToMember(l.To).Lasted(0) {
+			blocked[l.To] = true
+		}
+	}
+	if len(blocked) < 2 { // A pair has its own rules (S12).
+		return time.Time{}
+	}
+	for i := range s.Backends {
+		switch name := s.Backends[i].Name; {
+		case name == s.Primary:
+		case !seen[name].Streaming || !s.OnTimeline(seen[name].SystemID, seen[name].Timeline):
+			return time.Time{}
+		case at.IsZero() || seen[name].At.Before(at):
+			at = seen[name].At
+		}
+	}
+	return at
 }
 
 func sameHost(a, b string) bool {

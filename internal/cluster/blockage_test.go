@@ -129,10 +129,14 @@ func TestCanUse(t *testing.T) {
 		change func(*Report)
 		want   bool
 	}{
-		"the server responds":            {func(*Report) {}, true},
-		"it does not":                    {func(r *Report) { r.Probes[0].Alive = false }, false},
-		"only another server does":       {func(r *Report) { r.Probes[0].Backend = "h3" }, false},
-		"the member has just started":    {func(r *Report) { r.Up = 4 * time.Second }, false},
+		"the server responds":         {func(*Report) {}, true},
+		"it does not":                 {func(r *Report) { r.Probes[0].Alive = false }, false},
+		"only another server does":    {func(r *Report) { r.Probes[0].Backend = "h3" }, false},
+		"the member has just started": {func(r *Report) { r.Up = 4 * time.Second }, false},
+		"only the server's own test passes": {func(r *Report) {
+			r.Probes[0].Evidence.ExchangedLarge = time.Second
+			r.MemberLinks = []MemberLink{{State: LinkUp, Blockage: Blockage{Of: LargePackets, For: time.Minute, Ago: time.Second}}}
+		}, false},
 		"a blockage has just begun":      {blockage(time.Second, 0), false},
 		"a long blockage has just ended": {blockage(9*time.Second, time.Second), false},
 		"a short one has just ended":     {blockage(time.Second, time.Second), true},
@@ -140,6 +144,29 @@ func TestCanUse(t *testing.T) {
 		r := Report{Up: time.Hour, Probes: []ProbeResult{{Backend: "h2", Address: server.Address, Alive: true}}}
 		if tt.change(&r); r.CanUse(server) != tt.want {
 			t.Errorf("%s: CanUse = %t, want %t", situation, !tt.want, tt.want)
+		}
+	}
+}
+
+func TestFollowedAt(t *testing.T) {
+	state := &State{Primary: "h1", SystemID: 7, Timeline: 2, Backends: []Backend{{Name: "h1"}, {Name: "h2"}, {Name: "h3"}, {Name: "h4"}}}
+	for situation, tt := range map[string]struct {
+		change func(links []MemberLink, h3 *Observation)
+		want   time.Time
+	}{
+		"all standbys stream":          {func([]MemberLink, *Observation) {}, testStart},
+		"one is detached or promoted":  {func(_ []MemberLink, h3 *Observation) { h3.Streaming = false }, time.Time{}},
+		"one follows another primary":  {func(_ []MemberLink, h3 *Observation) { h3.Timeline++ }, time.Time{}},
+		"one member is silent instead": {func(links []MemberLink, _ *Observation) { links[0].State = LinkDown }, time.Time{}},
+		"both links lead to a partner": {func(links []MemberLink, _ *Observation) { links[0].To = "m3" }, time.Time{}},
+	} {
+		links := []MemberLink{{To: "m2", State: LinkUp, Blockage: Blockage{Of: LargePackets}}, {To: "m3", State: LinkUp, Blockage: Blockage{Of: LargePackets}}}
+		h3 := Observation{At: testStart, Streaming: true, SystemID: 7, Timeline: 2}
+		others := h3
+		others.At = testStart.Add(time.Second)
+		tt.change(links, &h3)
+		if got := (Report{MemberLinks: links}).FollowedAt(state, map[string]Observation{"h2": others, "h3": h3, "h4": others}); !got.Equal(tt.want) {
+			t.Errorf("%s: FollowedAt = %v, want %v", situation, got, tt.want)
 		}
 	}
 }

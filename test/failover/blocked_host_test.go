@@ -43,8 +43,14 @@ func (p *pair) awaitReplay() {
 // filter applies rules of nftables to the packets that h1 receives from other hosts.
 func (p *pair) filter(rules string) {
 	p.t.Helper()
+	p.filterAt("input", "iif lo accept\n"+rules)
+}
+
+// filterAt applies rules of nftables at a hook of h1.
+func (p *pair) filterAt(hook, rules string) {
+	p.t.Helper()
 	nft := p.h1.Net.Command(p.t.Context(), "nft", "-f", "-")
-	nft.Stdin = strings.NewReader("table inet fault {\nchain in {\ntype filter hook input priority 0\niif lo accept\n" + rules + "\n}\n}\n")
+	nft.Stdin = strings.NewReader("table inet fault {\nchain at_" + hook + " {\ntype filter hook " + hook + " priority 0\n" + rules + "\n}\n}\n")
 	if out, err := nft.CombinedOutput(); err != nil {
 		p.t.Fatalf("nft: %v: %s", err, out)
 	}
@@ -121,13 +127,15 @@ func TestPoolOfForgottenConnections(t *testing.T) {
 // TestBlockedMemberKeepsItsPrimary drops large packets only on the members' port of the primary's host, and then on all ports.
 func TestBlockedMemberKeepsItsPrimary(t *testing.T) {
 	p := startBlockable(t, "")
-	p.filter("tcp dport 9000 meta length > 1000 drop")
+	const onMembersPort = "tcp dport 9000 meta length > 1000 drop\ntcp sport 9000 meta length > 1000 drop"
+	p.filter(onMembersPort)
+	p.filterAt("output", onMembersPort)
 	p.says(p.h2, "status", "member h2: small packets pass", "member h3: small packets pass")
-	// The leader has 13 s for a switchover or a failover.
-	for began := time.Now(); time.Since(began) < 16*time.Second; {
+	// The leader's verdict takes up to 13 s, and a demotion 10 s.
+	for began := time.Now(); time.Since(began) < 20*time.Second; {
 		p.writes()
 	}
-	if events, err := p.h2.PCP(t.Context(), "events"); err != nil || strings.Contains(events, "blocked") {
+	if events, err := p.h2.PCP(t.Context(), "events"); err != nil || strings.Contains(events, "over begins") {
 		t.Fatalf("the events are (%v)\n%s\nwant no change of the primary", err, events)
 	}
 	p.says(p.h2, "status", "primary h1")

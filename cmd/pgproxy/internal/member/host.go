@@ -92,7 +92,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 	m.agent, err = agent.New(*m.cfg.Agent, agent.Deps{
 		Disk:    disk,
 		Backend: backend, DataDir: m.cfg.DataDir, Password: m.secrets.replication,
-		State: m.caughtUpState, Changed: m.main.watchdog.Changed, QuorumUntil: m.main.watchdog.QuorumUntil,
+		State: m.caughtUpState, Changed: m.main.watchdog.Changed, QuorumUntil: m.quorumUntil,
 		Confirm: func(ctx context.Context, _ string) error { return m.confirm(ctx, backend) },
 		Nudge:   m.main.watchdog.Nudge, Observations: m.main.monitor.Observations, Ended: m.reportEndedSessions,
 		Loss:               func(lost *cluster.Loss, unknown string) { m.reportLoss(lost, cause.Quote(unknown)) },
@@ -267,4 +267,17 @@ func (m *member) checkpoints(ctx context.Context) cluster.Checkpoints {
 
 func (noHost) checkpoints(context.Context) cluster.Checkpoints {
 	return cluster.Checkpoints{Done: true, Failed: errNoAgent.Error()}
+}
+
+// quorumUntil implements agent.Deps.QuorumUntil.
+func (m *member) quorumUntil() time.Time {
+	w := m.main.watchdog
+	until := w.QuorumUntil()
+	if time.Now().Before(until) {
+		return until
+	}
+	if followed := (cluster.Report{MemberLinks: w.Links()}).FollowedAt(w.State(), m.main.monitor.Observations()); followed.After(until) {
+		return followed
+	}
+	return until
 }
