@@ -35,6 +35,7 @@ type agent struct {
 	update        *cluster.Update
 	restart       cluster.RestartResult
 	examined      plan.Examined
+	quiet         []cluster.Stretch
 
 	frozen       time.Time      // since when every inspection has found the server frozen
 	tested       plan.TestWrite // the last test write for the synchronous configuration
@@ -78,6 +79,9 @@ func (a *agent) start() {
 	if a.m.sim.shape.rule != nil {
 		a.tested, a.followers, a.sendersKnown = plan.TestWrite{}, nil, false
 		a.m.every(guaranteeEvery, a.guarantee)
+	}
+	if a.quiet = nil; a.m.sim.shape.harmless { // Other runs write nothing but commits.
+		a.m.every(time.Second, a.findQuiet)
 	}
 	if a.watch, a.slots = (plan.LogicalWatch{}), nil; a.m.sim.consumer != nil {
 		a.m.every(guaranteeEvery, a.keepSlots)
@@ -198,6 +202,7 @@ func (a *agent) report() *cluster.Local {
 	if l.Server == cluster.ServerPrimary {
 		l.Guaranteed, l.Followers, l.Renamed = a.inForce, a.followers, a.renamed
 		l.CaughtUp, l.SendersUnknown = a.caughtUp, !a.sendersKnown
+		l.Quiet = a.quiet
 	}
 	return &l
 }
@@ -239,6 +244,9 @@ func (a *agent) processes() (cluster.Postmaster, *cluster.ProcessEvidence) {
 // the cluster state.
 func (a *agent) next() {
 	if a.task != nil || !a.v.powered {
+		return
+	}
+	if !a.v.up && a.m.sim.harmless.affects(a.m.host, noDescriptors) { // The agent can run no program.
 		return
 	}
 	step := plan.Next(a.view())

@@ -17,7 +17,7 @@ type client struct {
 // startClient starts a client that writes periodically.
 func (m *member) startClient() {
 	m.every(writeEvery, func() {
-		if m.client.running == 0 {
+		if m.client.running == 0 && !m.sim.harmless.idle {
 			m.write()
 		}
 	})
@@ -60,7 +60,7 @@ func (m *member) write() {
 			if s.mutant == warningOverlooked {
 				unknown = answer
 			}
-			v.write(id, answer, unknown)
+			v.afterFlush(func() { v.write(id, answer, unknown) })
 		})
 	})
 	// A connection that gets no response is eventually closed.

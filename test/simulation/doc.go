@@ -32,6 +32,7 @@
 //	faults.go       the timing of faults, and their repair at the end
 //	loss.go         failover.max_loss, the staggered cold start, and their rules
 //	blockage.go     a host that admits no new connection or no large packet, and its rules
+//	harmless.go     conditions that must cause no outage, and one fault on top of each
 //	rules.go        the assertions, which use the true state of the models
 //	mutants.go      deliberate bugs that the assertions must detect; more are in disk_mutants.go
 //

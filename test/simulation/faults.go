@@ -19,6 +19,10 @@ func (s *sim) planFaults() {
 		s.after(s.healed-time.Second, s.restoreDisk)
 		return
 	}
+	if s.shape.harmless {
+		s.planHarmless()
+		return
+	}
 	if s.shape.loneFault {
 		s.after(loneFaultAt, s.injectLoneFault)
 		s.after(s.healed, s.heal)

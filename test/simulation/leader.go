@@ -125,6 +125,9 @@ func (m *member) serve(f func(sent time.Time)) {
 		f(m.clock())
 		return
 	}
+	if m.sim.mutant == shortageStopsLeases && m.sim.harmless.affects(m.host, noDescriptors) {
+		return
+	}
 	l.waiting = append(l.waiting, request{f})
 	if l.round == nil {
 		m.beginRound()
@@ -207,7 +210,7 @@ func (m *member) reconcile() {
 	l.reconciledAt = m.clock()
 	in := m.sim.mutant.input(m.input())
 	d := m.sim.mutant.decision(in, failover.Decide(in))
-	if m.sim.shape.sites != nil || m.sim.shape.defaults { // only these runs replace a synchronous standby whose member still reports
+	if m.sim.shape.sites != nil || m.sim.shape.defaults || m.sim.shape.harmless { // only these runs replace a synchronous standby whose member still reports
 		m.known = m.known.Decided(d, in.Now)
 	}
 	if l.why != d.Waiting && d.Waiting != "" {

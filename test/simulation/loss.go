@@ -114,12 +114,16 @@ func (s *sim) coldStart() {
 	})
 }
 
-// examine models ActionExamine. Every record of the simulation counts as a commit.
+// examine models ActionExamine.
 func (a *agent) examine(step plan.Step) {
 	a.examined = plan.Examined{Of: step.Surplus}
-	if rest := a.v.log[min(records(max(step.Surplus.From, lsn(0))), len(a.v.log)):]; len(rest) > 0 {
+	if rest := commitsIn(a.v.log[min(records(max(step.Surplus.From, lsn(0))), len(a.v.log)):]); len(rest) > 0 {
 		a.examined.Commits, a.examined.Span = true, spanOf(rest)
 	}
+}
+
+func commitsIn(log []record) []record {
+	return slices.DeleteFunc(slices.Clone(log), func(r record) bool { return r.kind != applicationCommit })
 }
 
 func spanOf(log []record) time.Duration { return log[len(log)-1].at - log[0].at }
@@ -150,7 +154,7 @@ func (s *sim) assertExpendable(v, from *server) {
 	for common < min(len(v.log), len(from.log)) && v.log[common] == from.log[common] {
 		common++
 	}
-	if rest := v.log[common:]; s.shape.maxLoss > 0 && len(rest) > 0 && !v.givenUp && !v.byHand && spanOf(rest) > s.shape.maxLoss {
+	if rest := commitsIn(v.log[common:]); s.shape.maxLoss > 0 && len(rest) > 0 && !v.givenUp && !v.byHand && spanOf(rest) > s.shape.maxLoss {
 		s.fail("S6: %s loses the commits of %v, and failover.max_loss is %v", v.name, spanOf(rest), s.shape.maxLoss)
 	}
 	v.givenUp = false

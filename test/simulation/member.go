@@ -28,6 +28,7 @@ type member struct {
 	nudged   bool
 	probes   map[string]*lastProbe
 	sync     syncWatch
+	paths    []cluster.BlockageWatch // the checks of each host's members' port under a harmless condition
 
 	client              client
 	barrierAcknowledged uint64  // ID of the last operation for which the server connections were closed
@@ -116,7 +117,7 @@ func (m *member) start() {
 	m.since, m.firstLeader = m.clock(), time.Time{}
 	m.lease, m.holder, m.grant, m.barrierAcknowledged, m.nudged = leading{}, lease.Holder{}, pending{}, 0, false
 	m.probes, m.sync = map[string]*lastProbe{}, syncWatch{}
-	m.client = client{}
+	m.client, m.paths = client{}, make([]cluster.BlockageWatch, len(s.members))
 	m.startRaft()
 	m.state, m.primarySince = s.states[m.raft.applied], m.clock()
 	m.known = failover.Known{}.Learn(&cluster.State{}, m.state, m.clock())
@@ -312,6 +313,7 @@ func (m *member) report() cluster.Report {
 		}
 	})
 	m.reportBlockage(&r)
+	m.reportCondition(&r)
 	if m.agent != nil {
 		r.Local = m.agent.report()
 		r.Drained = m.client.drained(m.state.Operation)
@@ -330,6 +332,7 @@ func (m *member) everyServer(f func(*server)) {
 var (
 	errTimeout = errors.New("timeout")
 	errRefused = errors.New("connection refused")
+	errSkipped = errors.New("probe not possible")
 )
 
 // probe probes a server. If then is not nil, it is called when the probe completes or times out.
@@ -341,6 +344,16 @@ func (m *member) probe(v *server, then func()) {
 	}
 	g.asked++
 	number, asked, run := g.asked, m.clock(), m.run
+	if m.skipsProbe(v) { // The result keeps the last verdict, as in package health.
+		g.number, g.at = number, asked
+		g.result = cluster.ProbeResult{
+			Backend: v.name, Address: v.name, Seen: g.result.Seen, Alive: g.result.Alive, Failures: g.result.Failures, Error: errSkipped.Error(),
+		}
+		if then != nil {
+			then()
+		}
+		return
+	}
 	if g.waits.IsZero() {
 		g.waits = asked
 	}

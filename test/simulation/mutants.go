@@ -53,6 +53,9 @@ const (
 	lossUnbounded                // the leader ignores the record of the commits (S5)
 	surplusIgnored               // an agent rewinds its server whatever commits it has (S6)
 	blockageForgotten            // a member does not report a blockage that has just ended (S4)
+	serverNotTested              // a stalled check of a member counts against its server
+	shortageStopsLeases          // a leader without descriptors grants no lease
+	maintenanceCounts            // WAL without commits counts for failover.max_loss
 	lastMutant
 )
 
@@ -68,6 +71,7 @@ func (m mutant) String() string {
 		"change not recorded", "shown is in force", "spare names", "warning overlooked",
 		"any copy kept", "chosen is holder", "list shrinks alone", "link not recorded", "copied control file trusted",
 		"waits from process start", "loss unbounded", "surplus ignored", "blockage forgotten",
+		"server not tested", "shortage stops leases", "maintenance counts",
 	}[m]
 }
 

@@ -298,7 +298,7 @@ func (m *member) replicate() {
 		m.send(voter, func(to *member) {
 			now, r := to.clock(), &to.raft
 			if n := len(log); n > len(r.log) || r.log[n-1] != log[n-1] {
-				r.written = later(r.written, now).Add(to.sim.between(0, to.sim.shape.disk))
+				r.written = later(r.written, now).Add(to.sim.between(0, to.sim.shape.disk) + to.sim.harmless.flushOn(to.host))
 			}
 			newest, ok := to.appendEntries(id, term, log, commit)
 			answer := func(size int) func() {

@@ -16,7 +16,17 @@ type record struct {
 	id       uint64
 	timeline uint32
 	at       time.Duration // when it was written
+	kind     recordKind
 }
+
+// recordKind says whether a WAL record is a commit.
+type recordKind uint8
+
+const (
+	applicationCommit recordKind = iota
+	maintenanceCommit
+	noCommit
+)
 
 // server models one PostgreSQL server: its data directory and, while it runs, its processes.
 type server struct {
@@ -63,6 +73,9 @@ type server struct {
 	waits    []*wait
 	// cannotFetch is true if the server cannot stream from a standby.
 	cannotFetch bool
+
+	unflushed int           // number of WAL records of an open transaction that follow log
+	passedAt  time.Duration // until when the standby has used its share of a narrow link
 
 	launchTakes time.Duration // how long the agent needs before the postmaster runs
 	givenUp     bool          // an operator has requested a rebuild
@@ -168,6 +181,15 @@ func (v *server) guard(f func()) func() {
 
 func (v *server) in(d time.Duration, f func()) { v.sim.after(d, v.guard(f)) }
 
+// afterFlush calls f like guard, but a slow disk delays it.
+func (v *server) afterFlush(f func()) {
+	if d := v.sim.harmless.flushOn(v.host); d > 0 {
+		v.in(d, f)
+		return
+	}
+	v.guard(f)()
+}
+
 func (v *server) writable() bool { return v.up && !v.starting && !v.standby && !v.frozen }
 
 // unmounted reports whether the data directory is on a DRBD disk that this host has not mounted.
@@ -202,6 +224,7 @@ func (v *server) answer(answer func(cluster.ProbeResult, []cluster.SyncStandby))
 			}
 		} else {
 			o.SyncNames, o.Run.Ended = v.list, v.log[len(v.log)-1].id
+			o.LSN = lsn(len(v.log) + v.unflushed)
 		}
 		answer(o, v.syncStandbys())
 	}
@@ -229,8 +252,11 @@ func (v *server) write(id uint64, reply, cancelled func()) {
 	})()
 }
 
-func (v *server) append(id uint64) {
-	v.log = append(v.log, record{id, v.timeline, v.sim.now})
+func (v *server) append(id uint64) { v.appendKind(id, applicationCommit) }
+
+func (v *server) appendKind(id uint64, kind recordKind) {
+	v.log = append(v.log, record{id, v.timeline, v.sim.now, kind})
+	v.unflushed = 0
 	v.push()
 }
 
@@ -280,7 +306,7 @@ func (v *server) crash() {
 func (v *server) ended(clean bool) {
 	v.clean, v.wasPrimary = clean, !v.standby
 	v.up, v.starting, v.stopping, v.frozen = false, false, false, false
-	v.pending, v.waits, v.stopped = nil, nil, nil
+	v.pending, v.waits, v.stopped, v.unflushed = nil, nil, nil, 0
 	v.dropStreams()
 	for _, m := range v.sim.members { // each member notices its broken connection and probes the server
 		v.sim.carry(v.host, m.host, m.guard(func() { m.probe(v, nil) }))
@@ -301,7 +327,7 @@ func (v *server) shutDown(done func()) {
 		v.stopping = true
 		v.waits = nil // waiting commits end without an acknowledgment
 		if !v.standby && !v.starting {
-			v.append(v.sim.record())
+			v.appendKind(v.sim.record(), noCommit)
 		}
 		var wait func()
 		wait = func() {

@@ -39,6 +39,7 @@ type sim struct {
 
 	stalled  bool // no standby receives WAL
 	blockage blockage
+	harmless harmless
 
 	violation error
 	out       func(string) // receives the lines of the trace; nil if tracing is off
@@ -74,6 +75,7 @@ type shape struct {
 	blocked   bool          // one host or all have a blockage
 	defaults  bool          // failover.synchronous is auto
 	loneFault bool          // the only fault is the loss or the restart of one host or member
+	harmless  bool          // a harmless condition begins, and then a single fault follows
 	version13 bool          // pg_rewind behaves like that of PostgreSQL 13
 }
 
@@ -94,6 +96,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	blocked, seed := seed&blockedSeeds != 0, seed&^blockedSeeds
 	defaults, seed := seed&defaultSeeds != 0, seed&^defaultSeeds
 	loneFault, seed := seed&loneFaultSeeds != 0, seed&^loneFaultSeeds
+	harmless, seed := seed&harmlessSeeds != 0, seed&^harmlessSeeds
 	s := &sim{seed: seed, mutant: m, rng: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), out: out}
 	if s.keys = defaultTimers(); drawn {
 		s.keys = drawTimers(seed)
@@ -107,7 +110,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	if s.shape.upgrades = upgrades; upgrades { // pgproxy upgrade refuses an operator's synchronous_standby_names
 		s.shape.sync, s.shape.meddling, s.shape.faults = "", false, s.shape.faults/3
 	}
-	s.shape.blocked = blocked
+	s.shape.blocked, s.shape.harmless = blocked, harmless
 	s.healed = 16*time.Second + s.between(0, 10*time.Second)
 	if s.shape.coldStart = coldStart; bounded || coldStart {
 		s.limitLoss()
@@ -116,7 +119,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	if sites {
 		hosts = s.drawSites()
 	}
-	if loneFault {
+	if loneFault || harmless {
 		s.calmDown()
 	}
 	s.disks = newDisks(s)

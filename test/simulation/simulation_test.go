@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	seeds = flag.Int("seeds", 0, "number of runs to simulate; the default is enough to cover every kind of event, and -short uses a tenth of it")
+	seeds = flag.Int("seeds", 0, "number of runs to simulate; the default is enough to cover every kind of event, and -short uses a twelfth of it")
 	first = flag.Uint64("first", 1, "seed of the first run")
 	most  = flag.Int("most", 3, "stop after this many violations")
 	only  = flag.Uint64("seed", 0, "simulate only the run with this seed, and print its trace")
@@ -58,7 +58,7 @@ func TestSchedules(t *testing.T) {
 	if count == 0 {
 		more = regressionSeeds
 		if count = schedules; testing.Short() {
-			count /= 10
+			count /= 12
 		}
 	}
 	var next atomic.Uint64
@@ -98,6 +98,11 @@ func TestSchedules(t *testing.T) {
 			more = append(more, defaultSeeds+guaranteedSeeds+kind+uint64(n)+*first)
 		}
 	}
+	for n := range count / 32 {
+		for _, kind := range []uint64{boundedSeeds, guaranteedSeeds, defaultSeeds + guaranteedSeeds + boundedSeeds} {
+			more = append(more, harmlessSeeds+kind+uint64(n)+*first)
+		}
+	}
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
 			for failed.Load() < int64(*most) {
@@ -135,6 +140,7 @@ func TestSchedules(t *testing.T) {
 		"agent: rewind", "agent: rebuild", "agent: fence", "agent: kill", "agent: stop cleanly", "agent: restart as primary",
 		"members wiped", "leaders", "burdened", "trouble", "catch up", "restored", "slot lost", "slot survived", "control file copied",
 		"cold starts", "beyond max loss", "commits kept", "agent: examine", "all hosts blocked", "blocked: failover", "blocked: switchover",
+		"harmless: no descriptors", "harmless: rate limit", "harmless: maintenance", "harmless: open transaction", "harmless: slow disk",
 		"site off", "site isolated", "site unprotected", "catch up at the site", "stayed at the site", "left the site", "survived a site",
 		"upgraded", "downgrade", "rollback by restart", "rollback by promote", "restart standby", "restarted in place", "disk: restarted in place",
 		"disk: given", "disk: go alone", "disk: rejoin", "disk: cut", "disk: abandon", "disk: unfence-peer", "split brains",
@@ -209,12 +215,17 @@ func TestMutants(t *testing.T) {
 		lossUnbounded:         {"S5", 500, 1},
 		blockageForgotten:     {"S4", 500, 1},
 		surplusIgnored:        {"S6", 500, 1},
+		serverNotTested:       {"harmless", 100, 5},
+		shortageStopsLeases:   {"harmless", 100, 15},
+		maintenanceCounts:     {"harmless", 100, 7},
 	} {
 		t.Run(m.String(), func(t *testing.T) {
 			t.Parallel()
 			for i := range want.seeds + 1 {
 				seed := cmp.Or(i, want.known)
-				if m == waitsFromProcessStart {
+				if m >= serverNotTested {
+					seed += harmlessSeeds + boundedSeeds
+				} else if m == waitsFromProcessStart {
 					seed += coldStartSeeds
 				} else if m == blockageForgotten {
 					seed += blockedSeeds

@@ -113,11 +113,11 @@ func (v *server) sendTo(to *sender) {
 		if w.run != to.toRun {
 			return
 		}
-		w.guard(func() {
+		w.afterFlush(func() {
 			if r := w.receiver; r == nil || r.from != v || !w.standby || w.stopping {
 				return
 			}
-			w.receive(v, log, timeline, history)
+			w.receive(v, w.passable(v, log), timeline, history)
 			flushed := len(w.log)
 			s.carry(w.host, v.host, func() {
 				if v.run == run {
@@ -128,7 +128,7 @@ func (v *server) sendTo(to *sender) {
 					})()
 				}
 			})
-		})()
+		})
 	})
 }
 
