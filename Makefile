@@ -216,6 +216,7 @@ chaos: build ## inject faults into drawn installations and check the safety rule
 	@scripts/install-deps.sh failover
 	$(RUNCHAOS) $(or $(CHAOS),-installations 5 -crowds 1 -silences 3 -busy 2 -power 2)
 	$(if $(CHAOS),,TMPDIR="$$(scripts/temporary-directory.sh)" $(RUNCHAOS) -singles 30 -pairs 12 -for 10m)
+	$(if $(CHAOS),,TMPDIR="$$(scripts/temporary-directory.sh)" $(RUNCHAOS) -harmless 8 -parallel 2)
 
 docs: ## regenerate the reference pages of the manual
 	$(COMPILE) PGPROXY_UPDATE_DOCS=1 go test -vet=off -count=1 -run 'ReferencePage$$' ./cmd/pgproxy ./configs/... ./internal/cluster/diagnosis

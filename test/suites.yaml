@@ -662,6 +662,26 @@ suites:
       - shell: make chaos CHAOS='-day -clocks=false -rounds 10 -seed 1'
       - shell: make chaos CHAOS='-crowds 1 -silences 3 -seed 1'
 
+  - name: harmless
+    about: shortages, a rate limit, WAL without commits, slow disks and slow DNS, each alone and with a crash
+    stage: change
+    takes: 8m
+    needs: build deps-failover
+    folders: $decisions $members failover/agent/internal/commits internal/host/exhaustion
+    uses: $chaos
+    steps:
+      - shell: >-
+          make chaos CHAOS='-seed 1 -parallel 2 -keep-going
+          -case auto/primary-descriptors-short+primary-server-killed,auto/primary-descriptors-exhausted+primary-server-killed,auto/standby-memory-short+primary-host-lost'
+        with: [memory]
+      - shell: >-
+          make chaos CHAOS='-seed 1 -parallel 2 -keep-going
+          -case auto/all-connections-limited+primary-host-lost,auto/all-disk-slow+primary-host-lost,auto/all-dns-slow+primary-host-lost'
+        with: [memory]
+      # Only asynchronous replication consults failover.max_loss.
+      - shell: make chaos CHAOS='-seed 1 -keep-going -case async/primary-maintenance-lagging+primary-host-lost,async/primary-load-open+primary-host-lost'
+        with: [memory]
+
   - name: power
     about: power cuts of all hosts that drop unsynced writes, with staggered and slow starts
     stage: change
@@ -812,6 +832,14 @@ suites:
     takes: 20m
     steps:
       - shell: make chaos CHAOS='-installations 5 -keep-going'
+
+  - name: more-harmless
+    about: each harmless condition with a newly drawn host, mode and crash
+    stage: search
+    takes: 7m
+    needs: build deps-failover
+    steps:
+      - {shell: make chaos CHAOS='-harmless 8 -parallel 2 -keep-going', with: [memory]}
 
   - name: more-lives
     about: the second four of twelve drawn lives

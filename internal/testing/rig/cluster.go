@@ -95,6 +95,9 @@ type Options struct {
 	KeyBits    int  // size of that certificate's RSA key; default 4096
 	Fence      bool // gives each host a fence device, and lists the devices in watchdog.fence
 
+	// Names makes the files list the hosts by name, and starts Cluster.Names. It excludes Disk, Networks and Sites.
+	Names bool
+
 	// Sites puts each host on the network of a site, and the client host on one more. It excludes Root, Gateway,
 	// Networks and Fence.
 	Sites     []SitePlan
@@ -114,6 +117,7 @@ type Cluster struct {
 
 	Outsiders []*Host       // hosts added by AddOutsider
 	Fence     *FenceDevices // nil unless Options.Fence is set
+	Names     *NameServer   // nil unless Options.Names is set
 
 	o          Options
 	bin        pgserver.Binaries
@@ -241,6 +245,11 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 	}
 	if c.o.Networks {
 		if err := c.addNetworks(); err != nil {
+			return err
+		}
+	}
+	if c.o.Names {
+		if err := c.startNameServer(); err != nil {
 			return err
 		}
 	}
@@ -450,6 +459,9 @@ func (c *Cluster) Close() error {
 		c.Fence.running.Wait()
 	}
 	err := c.Lab.Close()
+	if c.Names != nil {
+		err = errors.Join(err, c.Names.close())
+	}
 	for _, lab := range c.networks {
 		err = errors.Join(err, lab.Close())
 	}

@@ -12,5 +12,5 @@
 // already running.
 //
 // One goroutine waits for each pgproxy process that the rig starts. One more, shared by all clusters, reaps
-// orphaned processes and ends when the last cluster is closed. Each fence device has one until its cluster is closed.
+// orphaned processes and ends when the last cluster is closed. Each fence device and name server has one until its cluster is closed.
 package rig

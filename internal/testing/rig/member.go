@@ -1,6 +1,7 @@
 package rig
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -170,7 +171,7 @@ func (h *Host) startMember() error {
 		Setsid:      true, // Ctrl-C in the terminal must reach only this process
 	}
 	err = orphans.startUnreaped(func() (int, error) {
-		if err := h.Net.Start(cmd); err != nil {
+		if err := h.start(cmd); err != nil {
 			return 0, err
 		}
 		return cmd.Process.Pid, nil
@@ -275,6 +276,22 @@ func (h *Host) ThawMember() error { return h.signalMember(syscall.SIGCONT) }
 
 // ReloadMember makes pgproxy reload its configuration, if it is running.
 func (h *Host) ReloadMember() error { return pgserver.Signal(h.MemberProcesses(), syscall.SIGHUP) }
+
+// LimitDescriptors sets the soft limit on open files of the host's pgproxy, if that is running. 0 restores the hard limit.
+func (h *Host) LimitDescriptors(ctx context.Context, limit uint64) error {
+	var inherited unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &inherited); err != nil {
+		return fmt.Errorf("read the limit on open files: %w", err)
+	}
+	for _, pid := range h.MemberProcesses() {
+		cmd := exec.CommandContext(ctx, "prlimit", "--pid", strconv.Itoa(pid), fmt.Sprintf("--nofile=%d:", cmp.Or(limit, inherited.Max)))
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: h.c.bin.Credential()} // Another user would need CAP_SYS_RESOURCE.
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("limit the open files of pgproxy on %s: %w: %s", h.Name, err, out)
+		}
+	}
+	return nil
+}
 
 // StopMember shuts pgproxy down with SIGTERM and waits for it to exit.
 func (h *Host) StopMember(ctx context.Context) error {

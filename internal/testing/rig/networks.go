@@ -50,17 +50,20 @@ func (h *Host) MemberAddress() string {
 // CommonAddress returns the member's address on the clients' network, which a witness can reach too.
 func (h *Host) CommonAddress() string { return fmt.Sprint(h.IP, ":", watchdogPort) }
 
+// StatusAddress returns the address of the member's status port.
+func (h *Host) StatusAddress() string { return fmt.Sprint(h.IP, ":", metricsPort) }
+
 // memberAddresses returns the address keys of the host's entry in watchdog.members.
 func (h *Host) memberAddresses() string {
 	if !h.hasNetworks() {
-		return fmt.Sprintf("address: %q", h.MemberAddress())
+		return fmt.Sprintf(`address: "%s:%d"`, h.listedAs(), watchdogPort)
 	}
 	return fmt.Sprintf(`address: %q, other_addresses: ["%s:%d"]`, h.MemberAddress(), h.IP, watchdogPort)
 }
 
 // backendAddresses returns the address keys of the host's entry in backends.
 func (h *Host) backendAddresses() string {
-	keys := fmt.Sprintf(`address: "%s:%d"`, h.IP, ServerPort)
+	keys := fmt.Sprintf(`address: "%s:%d"`, h.listedAs(), ServerPort)
 	if h.hasNetworks() {
 		keys += fmt.Sprintf(`, replication_address: "%s:%d"`, h.IPOn(ReplicationSubnet), ServerPort)
 	}

@@ -193,7 +193,7 @@ func (h *Host) runIn(cmd *exec.Cmd) error {
 	defer os.Remove(out.Name())
 	defer out.Close()
 	cmd.Stdout, cmd.Stderr = out, out
-	if err := h.Net.Start(cmd); err != nil {
+	if err := h.start(cmd); err != nil {
 		return err
 	}
 	if err := cmd.Wait(); err != nil {

@@ -36,8 +36,8 @@ func (h *Host) Shows(ctx context.Context, kind, about string) error {
 // and that synchronous replication is in effect, unless it is off.
 func (c *Cluster) ShowsPrimary(ctx context.Context, want *Host) error {
 	primary, err := c.replicating(ctx)
-	if err == nil && !strings.HasPrefix(primary.Address, want.IP+":") {
-		err = fmt.Errorf("the holder shows %s as the primary, want %s", primary.Address, want.IP)
+	if err == nil && !strings.HasPrefix(primary.Address, want.listedAs()+":") {
+		err = fmt.Errorf("the holder shows %s as the primary, want %s", primary.Address, want.listedAs())
 	}
 	if err != nil {
 		return err

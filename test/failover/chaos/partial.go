@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -22,7 +23,8 @@ import (
 
 // partialFlags holds the command-line flags that select partial failures and control how they run.
 type partialFlags struct {
-	singles, pairs, parallel int
+	singles, pairs, harmless int
+	parallel                 int
 	names, logs              string
 	quiet                    time.Duration
 	keepGoing, fresh, dryRun bool
@@ -37,7 +39,8 @@ func (f *partialFlags) register() {
 		return err
 	})
 	flag.IntVar(&f.pairs, "pairs", 0, "number of randomly chosen pairs of partial failures to run")
-	flag.StringVar(&f.names, "case", "", "comma-separated partial failures to run, each in the form [sync|async/]FAULT[+FAULT][/vip=ROLE][/leader=ROLE]; * is a wildcard")
+	flag.IntVar(&f.harmless, "harmless", 0, "number of harmless conditions to draw, each first alone and then with a crash; 8 include every condition")
+	flag.StringVar(&f.names, "case", "", "comma-separated partial failures to run, each in the form [auto|sync|async/]FAULT[+FAULT][/vip=ROLE][/leader=ROLE]; * is a wildcard")
 	flag.IntVar(&f.parallel, "parallel", 6, "number of test clusters that run partial failures in parallel")
 	flag.DurationVar(&f.quiet, "quiet", 15*time.Second, "how long writes must succeed without interruption before a partial failure is repaired")
 	flag.BoolVar(&f.keepGoing, "keep-going", false, "continue with the remaining partial failures or installations after a failed check")
@@ -47,13 +50,13 @@ func (f *partialFlags) register() {
 	flag.StringVar(&f.logs, "logs", "bin/chaos-logs", "directory for the logs of failed rounds")
 }
 
-// selected returns the cases that the flags select. The synchronous cases come first, so that a cluster can
+// selected returns the cases that the flags select. They are sorted by mode, so that a cluster can
 // be reused for consecutive cases.
 func (f *partialFlags) selected(seed uint64) ([]partial.Case, error) {
-	if f.singles < 0 || f.pairs < 0 || f.parallel < 1 {
-		return nil, errors.New("-singles and -pairs must not be negative, and -parallel must be at least 1")
+	if min(f.singles, f.pairs, f.harmless) < 0 || f.parallel < 1 {
+		return nil, errors.New("-singles, -pairs and -harmless must not be negative, and -parallel must be at least 1")
 	}
-	all := slices.Concat(partial.Singles(seed, f.singles), partial.Pairs(seed, f.pairs))
+	all := slices.Concat(partial.Singles(seed, f.singles), partial.Pairs(seed, f.pairs), partial.DrawHarmless(seed, f.harmless))
 	for name := range strings.FieldsFuncSeq(f.names, func(r rune) bool { return r == ',' }) {
 		named, err := partial.Parse(name, seed)
 		if err != nil {
@@ -61,10 +64,8 @@ func (f *partialFlags) selected(seed uint64) ([]partial.Case, error) {
 		}
 		all = append(all, named...)
 	}
-	inMode := func(synchronous bool) []partial.Case {
-		return slices.DeleteFunc(slices.Clone(all), func(c partial.Case) bool { return c.Synchronous != synchronous })
-	}
-	return slices.Concat(inMode(true), inMode(false)), nil
+	slices.SortStableFunc(all, func(a, b partial.Case) int { return cmp.Compare(a.Mode, b.Mode) })
+	return all, nil
 }
 
 // describe formats the time limit within which writes must resume, and the reason for an unusual limit.
@@ -126,14 +127,15 @@ func (p *partialRun) next(ctx context.Context) (partial.Case, int) {
 }
 
 // work runs cases until none is left. It reuses its cluster, but starts a new one after a failed round, after
-// a failover, when the replication mode changes, or if -fresh is set.
+// a failover, when the replication mode changes, for a harmless condition, or if -fresh is set.
 func (p *partialRun) work(ctx context.Context) error {
 	var in *installation.Installation
-	var synchronous, reusable bool
+	var mode partial.Mode
+	var reusable bool
 	var errs []error
 	for {
 		c, number := p.next(ctx)
-		if in != nil && (number == 0 || !reusable || c.Synchronous != synchronous) {
+		if in != nil && (number == 0 || !reusable || c.Mode != mode || c.IsHarmless()) {
 			errs, in = append(errs, in.Close()), nil
 		}
 		if number == 0 {
@@ -143,7 +145,7 @@ func (p *partialRun) work(ctx context.Context) error {
 		var res scenario.PartialResult
 		if in == nil {
 			starting, cancel := context.WithTimeout(ctx, startTimeout)
-			in, res.Err = installation.Start(starting, p.programs, scenario.PartialOptions(c.Synchronous))
+			in, res.Err = installation.Start(starting, p.programs, scenario.PartialOptions(c))
 			cancel()
 		}
 		if res.Err != nil {
@@ -153,7 +155,7 @@ func (p *partialRun) work(ctx context.Context) error {
 		}
 		// A cluster is not reused after a failover. If the new primary failed in the same way, pgproxy would
 		// assume that the cause follows the primary role.
-		synchronous, reusable = c.Synchronous, res.Err == nil && !p.fresh && !res.Replaced
+		mode, reusable = c.Mode, res.Err == nil && !p.fresh && !res.Replaced && !c.IsHarmless()
 		if ctx.Err() != nil {
 			continue
 		}

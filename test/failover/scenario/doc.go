@@ -9,7 +9,7 @@
 //   - no row that the new primary acknowledged is lost;
 //   - no row exists whose client received a definite error.
 //
-// Chaos injects random faults, and RunPartial injects the failures of package partial. The command
+// Chaos injects random faults, and RunPartial injects the failures and harmless conditions of package partial. The command
 // test/failover/chaos runs both.
 //
 // The writers and readers of a run are goroutines that end with the run.

@@ -41,17 +41,20 @@ const (
 const paddedTable = ledger.Table + `; ALTER TABLE rows ADD IF NOT EXISTS padding text DEFAULT repeat('x', 1800)`
 
 // PartialOptions returns the cluster options that RunPartial requires.
-func PartialOptions(synchronous bool) rig.Options {
+func PartialOptions(c partial.Case) rig.Options {
+	if c.IsHarmless() {
+		return harmlessOptions(c)
+	}
 	o := rig.Options{Servers: 3, Disk: 1 << 30, SplitDisks: true, Gateway: true, Settings: map[string]string{
 		"wal_recycle":     "off",                    // a recycled segment would hide a full disk
 		"log_line_prefix": "%m [%p] %q%h %u@%d %a ", // rejectedLogins reads the client's address
 	}}
-	o.Sections = "failover: {synchronous: off}\n"
-	if synchronous {
-		o.Sections = "failover: {synchronous: on}\n"
-	}
+	o.Sections = "failover: {" + modeKeys[c.Mode] + "}\n"
 	return o
 }
+
+// modeKeys has the keys of the section failover that select each mode.
+var modeKeys = map[partial.Mode]string{partial.Async: "synchronous: off", partial.Sync: "synchronous: on"}
 
 // PartialResult is the outcome of a round with partial failures.
 type PartialResult struct {
@@ -82,6 +85,9 @@ type partialRound struct {
 // writes have succeeded without a gap for the duration quiet, or until the outage exceeds its limit. The
 // function log receives the progress of the round and must be safe for concurrent use.
 func RunPartial(ctx context.Context, cluster *rig.Cluster, c partial.Case, quiet time.Duration, log func(format string, args ...any)) PartialResult {
+	if c.IsHarmless() {
+		return runHarmless(ctx, cluster, c, log)
+	}
 	r := &partialRound{Run: &Run{Cluster: cluster, Log: log}, c: c, quiet: quiet}
 	writing, stop := context.WithCancel(ctx)
 	defer r.wait.Wait()

@@ -57,12 +57,9 @@ func (r *partialRound) findRoles(ctx context.Context) error {
 	}
 	r.Primary = primaries[0]
 	standbys := slices.DeleteFunc(slices.Clone(r.Servers()), func(h *rig.Host) bool { return h == r.Primary })
-	if r.c.Synchronous {
+	if r.c.Mode == partial.Sync {
 		standby, err := r.synchronousStandby(ctx, r.Primary)
 		if err != nil {
-			return err
-		}
-		if err := r.guaranteedBy(ctx, standby); err != nil {
 			return err
 		}
 		if standby != standbys[0] {
@@ -70,10 +67,15 @@ func (r *partialRound) findRoles(ctx context.Context) error {
 		}
 	}
 	r.hosts = map[partial.Role]*rig.Host{partial.Primary: r.Primary, partial.Standby: standbys[0], partial.Other: standbys[1]}
+	for _, role := range r.c.SynchronousStandbys() {
+		if err := r.guaranteedBy(ctx, r.hosts[role]); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
-// guaranteedBy returns an error unless the cluster state records the given standby as the synchronous
+// guaranteedBy returns an error unless the cluster state records the given standby as a synchronous
 // standby.
 func (r *partialRound) guaranteedBy(ctx context.Context, standby *rig.Host) error {
 	text, err := r.Primary.PCP(ctx, "-o", "json", "nodes")
@@ -89,11 +91,11 @@ func (r *partialRound) guaranteedBy(ctx context.Context, standby *rig.Host) erro
 		return fmt.Errorf("read nodes: %w", err)
 	}
 	for _, n := range nodes {
-		if n.Name == standby.Name && n.SyncState == "sync" && n.SyncSince != nil {
+		if n.Name == standby.Name && (n.SyncState == "sync" || n.SyncState == "quorum") && n.SyncSince != nil {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s is not yet recorded as the synchronous standby", standby.Name)
+	return fmt.Errorf("%s is not yet recorded as a synchronous standby", standby.Name)
 }
 
 // place moves the leadership and the virtual IP to the hosts that the case specifies.

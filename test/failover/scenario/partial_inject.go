@@ -55,9 +55,9 @@ func (r *partialRound) inject(ctx context.Context, f partial.Fault) (repair, err
 		return deleteSharedMemory(ctx, h)
 	case partial.Network:
 		return breakNetwork(ctx, h, f)
-	case partial.KindUnknown:
+	case partial.KindUnknown, partial.Harmless, partial.Crash:
 	}
-	panic("BUG: a fault has no kind")
+	panic("BUG: a fault is not a partial failure")
 }
 
 // title returns a regular expression that matches the titles of the PostgreSQL processes that the fault

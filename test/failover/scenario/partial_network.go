@@ -31,20 +31,12 @@ var hostFilters = map[string][]string{
 
 // breakNetwork causes a fault of the kind partial.Network.
 func breakNetwork(ctx context.Context, h *rig.Host, f partial.Fault) (repair, error) {
-	shell := func(ctx context.Context, command, input string) error {
-		cmd := h.Net.Command(ctx, "sh", "-c", command)
-		cmd.Stdin = strings.NewReader(input)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("%s: %w: %s", command, err, out)
-		}
-		return nil
-	}
 	const setPorts = "cat >/proc/sys/net/ipv4/ip_local_port_range"
 	switch f.Part {
 	case partial.Bandwidth:
 		return func(context.Context) error { return h.Net.Throttle(0) }, h.Net.Throttle(10_000)
 	case partial.LocalPorts: // The range has only the port on which the member listens.
-		return func(ctx context.Context) error { return shell(ctx, setPorts, "32768 60999") }, shell(ctx, setPorts, partial.MembersPort+" "+partial.MembersPort)
+		return func(ctx context.Context) error { return shellOn(ctx, h, setPorts, "32768 60999") }, shellOn(ctx, h, setPorts, partial.MembersPort+" "+partial.MembersPort)
 	}
 	rules := `add table inet fault
 add chain inet fault in { type filter hook input priority 0; }
@@ -58,7 +50,17 @@ add rule inet fault out oif lo accept
 	if !strings.Contains(rules, " drop\n") && !strings.Contains(rules, " reject ") {
 		return nil, fmt.Errorf("the fault %s has no rules", f)
 	}
-	return func(ctx context.Context) error { return shell(ctx, "nft delete table inet fault", "") }, shell(ctx, "nft -f -", rules)
+	return func(ctx context.Context) error { return shellOn(ctx, h, "nft delete table inet fault", "") }, shellOn(ctx, h, "nft -f -", rules)
+}
+
+// shellOn runs a shell command in the network of a host.
+func shellOn(ctx context.Context, h *rig.Host, command, input string) error {
+	cmd := h.Net.Command(ctx, "sh", "-c", command)
+	cmd.Stdin = strings.NewReader(input)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", command, err, out)
+	}
+	return nil
 }
 
 // demanding returns a Connect that fails unless a new client could do its work. It needs a server connection that no

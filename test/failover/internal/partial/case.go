@@ -10,10 +10,23 @@ import (
 	"strings"
 )
 
+// Mode is the replication mode of a case.
+type Mode string
+
+// These are the values of Mode.
+const (
+	Async Mode = "async" // failover.synchronous: off
+	Sync  Mode = "sync"  // failover.synchronous: on
+	Auto  Mode = "auto"  // the default, with which either standby confirms a commit
+)
+
+// Modes lists all modes.
+var Modes = []Mode{Auto, Sync, Async}
+
 // Case describes one round: one or two faults, the replication mode, and the hosts of the virtual IP and the
 // leader.
 type Case struct {
-	Synchronous bool
+	Mode        Mode
 	Faults      []Fault // in the order of injection
 	VIP, Leader Role
 }
@@ -23,24 +36,17 @@ func (c Case) String() string {
 	return fmt.Sprintf("%s/vip=%s/leader=%s", c.unplaced(), c.VIP, c.Leader)
 }
 
-func (c Case) mode() string {
-	if c.Synchronous {
-		return "sync"
-	}
-	return "async"
-}
-
 func (c Case) unplaced() string {
 	var names []string
 	for _, f := range c.Faults {
 		names = append(names, f.String())
 	}
-	return c.mode() + "/" + strings.Join(names, "+")
+	return string(c.Mode) + "/" + strings.Join(names, "+")
 }
 
 // placed returns c with randomly chosen hosts for the virtual IP and the leader. The choice depends only on
 // the seed, the mode and the faults. If a fault affects a member, that member gets the virtual IP, because
-// otherwise no client would use it.
+// otherwise no client would use it. A limit on connections matters in an election, so a crash then strikes the leader's host.
 func (c Case) placed(seed uint64) Case {
 	hash := fnv.New64a()
 	hash.Write([]byte(c.unplaced()))
@@ -60,23 +66,26 @@ func (c Case) placed(seed uint64) Case {
 		holders = Roles
 	}
 	c.VIP, c.Leader = holders[random.IntN(len(holders))], Roles[random.IntN(len(Roles))]
+	if c.Faults[0].Part == Connections && len(c.Faults) > 1 {
+		c.Leader = c.Faults[1].Host
+	}
 	return c
 }
 
-// product returns all cases with the given number of faults (1 or 2), in both replication modes. VIP and
+// product returns all cases with the given number of faults (1 or 2), in all replication modes. VIP and
 // Leader are not set.
 func product(faults int) []Case {
 	var all []Case
 	singles := Faults()
-	for _, synchronous := range []bool{false, true} {
+	for _, mode := range Modes {
 		for i, a := range singles {
 			if faults == 1 {
-				all = append(all, Case{Synchronous: synchronous, Faults: []Fault{a}})
+				all = append(all, Case{Mode: mode, Faults: []Fault{a}})
 				continue
 			}
 			for _, b := range singles[i+1:] {
 				if compatible(a, b) {
-					all = append(all, Case{Synchronous: synchronous, Faults: []Fault{a, b}})
+					all = append(all, Case{Mode: mode, Faults: []Fault{a, b}})
 				}
 			}
 		}
@@ -101,17 +110,17 @@ func draw(all []Case, seed uint64, n int) []Case {
 }
 
 // Parse returns the cases that match [MODE/]FAULT[+FAULT][/vip=ROLE][/leader=ROLE]. A FAULT may contain the
-// wildcards of path.Match. If MODE is omitted, both modes match. If vip or leader is omitted, the seed
+// wildcards of path.Match. If MODE is omitted, all modes match. If vip or leader is omitted, the seed
 // determines it.
 func Parse(name string, seed uint64) ([]Case, error) {
-	var mode string
+	var mode Mode
 	var patterns []string
 	placement := map[string]Role{}
 	for word := range strings.SplitSeq(name, "/") {
 		key, role, assigns := strings.Cut(word, "=")
 		switch {
-		case word == "sync" || word == "async":
-			mode = word
+		case slices.Contains(Modes, Mode(word)):
+			mode = Mode(word)
 		case assigns && (key == "vip" || key == "leader") && slices.Contains(Roles, Role(role)):
 			placement[key] = Role(role)
 		case !assigns && patterns == nil && strings.Count(word, "+") <= 1:
@@ -121,8 +130,8 @@ func Parse(name string, seed uint64) ([]Case, error) {
 		}
 	}
 	var found []Case
-	for _, c := range product(len(patterns)) {
-		if mode != "" && mode != c.mode() || !c.matches(patterns) {
+	for _, c := range slices.Concat(product(len(patterns)), harmlessCases()) {
+		if mode != "" && mode != c.Mode || !c.matches(patterns) {
 			continue
 		}
 		c = c.placed(seed)

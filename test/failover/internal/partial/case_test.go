@@ -40,8 +40,8 @@ func TestFaultsAreTheWholeProduct(t *testing.T) {
 	if !reflect.DeepEqual(count, want) {
 		t.Errorf("faults by kind: %v, want %v", count, want)
 	}
-	if n := len(Singles(1, math.MaxInt)); n != 2*len(names) {
-		t.Errorf("%d singles for %d faults in two modes", n, len(names))
+	if n := len(Singles(1, math.MaxInt)); n != 3*len(names) {
+		t.Errorf("%d singles for %d faults in three modes", n, len(names))
 	}
 }
 
@@ -82,7 +82,7 @@ func TestPrintedNameRepeatsTheCase(t *testing.T) {
 
 func TestParse(t *testing.T) {
 	for name, want := range map[string]int{
-		"primary-pg_wal-full": 2,
+		"primary-pg_wal-full": 3,
 		"sync/*-stalled":      9,
 
 		"async/other-pgdata-full+primary-secret-wrong":          1,
@@ -125,6 +125,8 @@ func TestDemandOfPairs(t *testing.T) {
 		{"sync/primary-bgwriter-stopped+standby-pg_wal-full", ResumeWithin, ""},
 		{"sync/primary-pg_wal-full+standby-to-primary-5432-replies", ResumeWithin, ""},
 		{"sync/primary-pg_wal-full+standby-postmaster-stopped", 0, "synchronous-copy-lost"},
+		{"sync/primary-pg_wal-full+other-postmaster-stopped", 50 * time.Second, "candidate-stuck"},
+		{"auto/primary-pg_wal-full+other-postmaster-stopped", 0, "synchronous-copy-lost"},
 		{"async/primary-pg_wal-full+standby-postmaster-stopped", 50 * time.Second, "candidate-stuck"},
 		{"async/primary-pg_wal-stalled+primary-secret-wrong", 50 * time.Second, "no-agent"},
 	} {

@@ -27,10 +27,10 @@ type Exception struct {
 var Exceptions = []Exception{
 	{
 		Name: "synchronous-copy-lost", Rule: "S5",
-		When:   "The server or the agent fails on both the primary's and the synchronous standby's host.",
+		When:   "The server or the agent fails on both the primary's and a synchronous standby's host.",
 		Reason: "The other standby may lack acknowledged commits, and only the primary's agent can make it synchronous.",
 		applies: func(c Case) bool {
-			return c.Synchronous && c.disabled(Primary) && c.disabled(Standby)
+			return c.disabled(Primary) && slices.ContainsFunc(c.SynchronousStandbys(), c.disabled)
 		},
 	},
 	{
@@ -59,6 +59,9 @@ type Demand struct {
 
 // Demand returns how soon writes must resume.
 func (c Case) Demand() Demand {
+	if c.IsHarmless() {
+		return Demand{Within: crashWithin, Why: "harmless condition"}
+	}
 	if c.BreaksNetwork() {
 		return Demand{Within: BlockedWithin, Why: "S4 blocked"}
 	}
@@ -78,18 +81,26 @@ func (c Case) Demand() Demand {
 	return Demand{Within: ResumeWithin}
 }
 
+// SynchronousStandbys returns the standbys that may confirm a commit.
+func (c Case) SynchronousStandbys() []Role {
+	return map[Mode][]Role{Sync: {Standby}, Auto: {Standby, Other}}[c.Mode]
+}
+
 // BreaksNetwork reports whether the case has a fault of the kind Network.
 func (c Case) BreaksNetwork() bool { return c.Faults[0].Kind == Network }
 
 // KeepsPrimary reports whether a change of the primary would be a false alarm.
 func (c Case) KeepsPrimary() bool {
+	if c.IsHarmless() {
+		return len(c.Faults) == 1 || c.Faults[1].Host != Primary
+	}
 	return c.Faults[0].Part == Packets || c.Faults[0].Part == Bandwidth
 }
 
 // MayLoseRows reports whether acknowledged rows may be lost. A primary that refuses logins still sends its WAL, so
-// a switchover replaces it without loss.
+// a switchover replaces it without loss. The writer is idle before a crash under a condition that writes WAL.
 func (c Case) MayLoseRows() bool {
-	return !c.Synchronous && !slices.ContainsFunc(c.Faults, func(f Fault) bool { return f.Kind == SharedMemory })
+	return c.Mode == Async && !slices.ContainsFunc(c.Faults, func(f Fault) bool { return f.Kind == SharedMemory || f.WritesWAL() })
 }
 
 // survivable reports whether the faults leave intact a majority of the members and one up-to-date server that

@@ -7,5 +7,8 @@
 //   - Check 2 (Resumed): writes resume within a time limit. Case.Demand derives the limit from the components
 //     that are still intact and from the table Exceptions.
 //
+// DrawHarmless returns the opposite cases: a condition that must not interrupt writes (Unhindered), and then a crash on
+// top of it.
+//
 // The package does no I/O, reads no clock and starts no goroutines.
 package partial

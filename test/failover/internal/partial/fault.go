@@ -11,9 +11,10 @@ type Role string
 // These are the values of Role.
 const (
 	Primary Role = "primary"
-	Standby Role = "standby" // the synchronous standby; with asynchronous replication, the first one in backends
+	Standby Role = "standby" // the synchronous standby of the mode Sync; otherwise the first one in backends
 	Other   Role = "other"   // the second standby
 	Client  Role = "client"  // the writer's host
+	All     Role = "all"     // every host with a server
 )
 
 // Roles are the roles of the hosts that have a server and a member.
@@ -32,6 +33,8 @@ const (
 	Directory
 	SharedMemory // the server refuses every login with a system error, and its sessions keep working
 	Network      // only some of a host's packets or connections pass
+	Harmless     // a condition that must cause no outage
+	Crash        // a real fault on top of such a condition
 )
 
 // These are the values of Fault.Part that the checks or the injection code refer to.
@@ -160,7 +163,7 @@ func compatible(a, b Fault) bool {
 
 // touchesMember reports whether the fault affects the pgproxy process on the host with role r.
 func (f Fault) touchesMember(r Role) bool {
-	return f.Host == r && (f.Part == DataDir || f.Part == Monitor || f.Part == Secret)
+	return f.Host == r && slices.Contains([]string{DataDir, Monitor, Secret, Descriptors, Memory}, f.Part)
 }
 
 // touchesServer reports whether the fault affects the PostgreSQL server on the host with role r.
