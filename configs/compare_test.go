@@ -19,7 +19,7 @@ var atOnce = strings.Fields(`
 	listen.max_clients listen.tls.cert_file listen.tls.key_file listen.tls.ca_secret_file listen.tls.names listen.tls.client_ca_file listen.tls.mode
 	listen.startup.timeout listen.startup.max_half_open listen.keepalive.idle listen.keepalive.interval
 	listen.keepalive.count listen.drain listen.on_failover listen.read_only listen.read_only_fallback listen.proxy_protocol
-	auth.networks metrics.networks auth.hba_file auth.ident_file auth.query auth.database auth.cache auth.password_file auth.stats_users auth.user_file auth.user_file_only
+	auth.networks metrics.networks metrics.by_user auth.hba_file auth.ident_file auth.query auth.database auth.cache auth.password_file auth.stats_users auth.user_file auth.user_file_only
 	backends[].name backends[].address backends[].weight backends[].agent backends[].max_connections backends[].storage
 	backends[].hosts[].agent backends[].hosts[].address backends[].replication_address backends[].hosts[].replication_address
 	backends[].failover_priority backends[].synchronous

@@ -52,6 +52,8 @@ type MetricsConfig struct {
 	Listen string `yaml:"listen"` // host:port; empty disables the status port
 	// Networks lists the networks that may read the status page and the metrics, in addition to those of the members.
 	Networks admission.Networks `yaml:"networks"`
+	// ByUser shows the metrics that name databases and roles to readers without the token.
+	ByUser bool `yaml:"by_user"`
 }
 
 // LogLevel is the minimum severity that is logged.

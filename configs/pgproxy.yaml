@@ -716,6 +716,9 @@ metrics:
   # networks of the members' hosts. Example: `[10.3.0.7]`, or `[all]`. Others need the token in
   # `pcp.token_file`, and otherwise get only the status of `/healthz` and `/readyz`.
   networks: []
+  # If true, `/metrics` shows the series by database and user to every admitted reader. Otherwise
+  # they need HTTPS and the token, because they name databases and roles.
+  by_user: false
 
 # The pgproxy log, which goes to standard error.
 log:

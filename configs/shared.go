@@ -25,7 +25,7 @@ const sharedName = "shared configuration"
 // a host or needs a restart, and the keys with which pgproxy connects to the servers.
 var (
 	sharedKeys = slices.Concat(witnessKeys, []string{
-		"pool", "balance", "hold", "limits", "routes", "unrouted", "auth.cache", "auth.stats_users", cluster.ClientNetworks,
+		"pool", "balance", "hold", "limits", "routes", "unrouted", "auth.cache", "auth.stats_users", cluster.ClientNetworks, "metrics.by_user",
 		"listen.max_clients", "listen.startup", "listen.keepalive", "listen.tls.names", "listen.drain", "listen.on_failover", "listen.read_only_fallback",
 	})
 	unsharedKeys = []string{"failover.mode", "failover.patroni", "log.format"}

@@ -30,6 +30,7 @@ type sessionEnv struct {
 		shard   *stats.BackendShard
 	}
 	stats *stats.DatabaseShard // counters of the session's database
+	user  *stats.User          // counters of its database and role; does not change once the session is registered
 
 	settings lb.LexSettings
 	rotation lb.Turn
@@ -70,6 +71,7 @@ func newSessionEnv(s *clientSession) *sessionEnv {
 		cluster:  c,
 		database: c.Database(s.client.Database),
 		session:  s,
+		user:     c.Metrics.Users.Other(),
 		settings: lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true},
 		rotation: lb.NewTurn(s.id % idRange),
 		prepare:  prepareState{untilSample: uint8(s.id % sampleEvery)}, // many sessions run only a few statements
@@ -304,6 +306,9 @@ func (e *sessionEnv) Failed(slot core.Slot, fatal bool) {
 	}
 }
 
+// SentError implements core.Env.
+func (e *sessionEnv) SentError() { e.user.Failed() }
+
 // SuspectPrimary counts an error that suggests that the primary cannot write. The count is reported by
 // Traffic and can trigger a write probe.
 func (e *sessionEnv) SuspectPrimary() {
@@ -336,8 +341,10 @@ func (e *sessionEnv) Answered(slot core.Slot) {
 
 // countTransaction counts a transaction that ends now. began is its start, unless the session's clock has one.
 func (e *sessionEnv) countTransaction(began int64) {
+	took := max(e.time()-cmp.Or(e.session.clock.transaction.Load(), began), 0)
 	e.stats.Add(stats.Transactions, 1)
-	e.stats.AddDuration(stats.TransactionTime, cmp.Or(e.session.clock.transaction.Load(), began), e.time())
+	e.stats.Add(stats.TransactionTime, uint64(took))
+	e.user.TransactionEnded(e.shard, time.Duration(took))
 }
 
 // checkVisibility starts a check that every commit visible on the given standby is also visible on the

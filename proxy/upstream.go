@@ -210,6 +210,7 @@ func (u *Upstream) endAll() {
 
 func (u *Upstream) add(s *clientSession) {
 	s.clock.since.Store(monotonic.Now())
+	s.env.user = u.cluster.Metrics.Users.Enter(s.client.Database, s.client.User, s.began)
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.mu.byID[s.id] = s
@@ -219,6 +220,7 @@ func (u *Upstream) remove(s *clientSession) {
 	u.mu.Lock()
 	delete(u.mu.byID, s.id)
 	u.mu.Unlock()
+	u.cluster.Metrics.Users.Leave(s.env.user, time.Now())
 	u.switchoverDrain.sessionEnded(s)
 }
 

@@ -25,6 +25,20 @@ func registerMetrics(reg prometheus.Registerer, u *Upstream) error {
 	return nil
 }
 
+// UserMetrics returns the collector of the metrics by database and user. It is not registered with the other metrics,
+// because not every reader may see those names.
+func (u *Upstream) UserMetrics() prometheus.Collector {
+	return u.cluster.Metrics.Users.Collector(func() map[*stats.User]int {
+		waiting := make(map[*stats.User]int)
+		for _, s := range u.all() {
+			if s.waitingSince() != 0 {
+				waiting[s.env.user]++
+			}
+		}
+		return waiting
+	})
+}
+
 // connectionCollector counts connections at scrape time, so that these gauges add no work to the path of a
 // statement.
 type connectionCollector struct {

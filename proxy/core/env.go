@@ -189,9 +189,11 @@ type Monitor interface {
 	// arrives.
 	Routed(slot Slot)
 	Answered(slot Slot)
-	// Completed is called for each CommandComplete sent to the client, and Failed for each ErrorResponse.
+	// Completed is called for each CommandComplete sent to the client, and Failed for each error of a server.
 	Completed(slot Slot, tag []byte)
 	Failed(slot Slot, fatal bool)
+	// SentError is called once for each ErrorResponse that the client gets, whether it is a server's or the core's own.
+	SentError()
 	// CountRead is called once for each read, when it is first sent to a server. example is the read, or the
 	// statement that took its transaction to the primary. preparation is routing.None if the reason depends on
 	// the configuration of pool.prepare.

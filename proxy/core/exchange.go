@@ -136,6 +136,9 @@ func (x *exchange) txSlot() Slot {
 // toClient writes complete messages to the client. from is the server that caused them, or None. If another
 // server's message is only partly forwarded, the new messages are held until it is complete.
 func (x *exchange) toClient(from Slot, b []byte) {
+	if len(b) > 0 && b[0] == pgwire.ErrorResponse {
+		x.env.SentError()
+	}
 	if x.partialReply != None && x.partialReply != from {
 		cold := x.writableCold()
 		cold.deferred = append(cold.deferred, b...)

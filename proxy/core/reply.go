@@ -147,7 +147,11 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	case pgwire.ReadyForQuery:
 		return c.handleReady(slot, body)
 	case pgwire.ErrorResponse:
-		return c.handleError(slot, e, body)
+		forward := c.handleError(slot, e, body)
+		if forward {
+			c.env.SentError()
+		}
+		return forward
 	case pgwire.NoticeResponse:
 		if isShutdownNotice(body) {
 			s.noteWarning(body)

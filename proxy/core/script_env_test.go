@@ -20,6 +20,7 @@ type fakeEnv struct {
 	adjust func(*lb.Verdict) // changes each verdict; may be nil
 
 	fakePreparation
+	sentErrors int
 	inFlight   bool // the core has reported writes in flight
 	classifier *lb.Classifier
 	catalog    *lb.Catalog
@@ -299,5 +300,6 @@ func (e *fakeEnv) LastWrite(t lb.Tables) uint64               { return e.lastWri
 func (e *fakeEnv) Completed(Slot, []byte)                     {}
 func (e *fakeEnv) SuspectPrimary()                            {}
 func (e *fakeEnv) Failed(Slot, bool)                          {}
+func (e *fakeEnv) SentError()                                 { e.sentErrors++ }
 func (e *fakeEnv) Routed(Slot)                                {}
 func (e *fakeEnv) Answered(Slot)                              {}

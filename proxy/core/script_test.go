@@ -84,6 +84,8 @@ func TestScripts(t *testing.T) {
 
 // play is one session under test, together with its fake environment.
 type play struct {
+	errorsSeen int // ErrorResponse messages that the client has got
+
 	core   *Core
 	env    *fakeEnv
 	unread []byte              // client bytes that the core has not consumed
@@ -259,7 +261,13 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 		t.Fatalf("%s: unknown command %q", d.Pos, d.Cmd)
 	}
 	p.client()
-	return p.report()
+	report := p.report()
+	p.errorsSeen += strings.Count(report, "client< E ") + strings.Count(report, " bytes of E\n")
+	if p.errorsSeen != p.env.sentErrors && p.core.ToClient().Empty() { // the report lacks what Settle has written
+		t.Errorf("%s: the client has got %d errors, but SentError was called %d times", d.Pos, p.errorsSeen, p.env.sentErrors)
+		p.errorsSeen = p.env.sentErrors
+	}
+	return report
 }
 
 // client passes the client's bytes to the core until the core stops consuming them.

@@ -199,6 +199,7 @@ func (*env) ClockOff(string) bool                           { return false }
 func (*env) SetWritesInFlight([]lb.Tables)                  {}
 func (*env) LastWrite(lb.Tables) uint64                     { return 0 }
 func (*env) Completed(core.Slot, []byte)                    {}
+func (*env) SentError()                                     {}
 func (*env) Failed(core.Slot, bool)                         {}
 func (*env) Routed(core.Slot)                               {}
 func (*env) Answered(core.Slot)                             {}

@@ -155,6 +155,16 @@ func (h histogram) observe(shard int, d time.Duration) {
 	h[shard].sum.Add(int64(d))
 }
 
+// count returns the number of observations.
+func (h histogram) count() (n uint64) {
+	for s := range h {
+		for i := range h[s].buckets {
+			n += h[s].buckets[i].Load()
+		}
+	}
+	return n
+}
+
 // metric returns a snapshot of the histogram as a Prometheus metric.
 func (h histogram) metric(desc *prometheus.Desc, labels ...string) prometheus.Metric {
 	var count uint64

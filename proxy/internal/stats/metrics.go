@@ -22,6 +22,7 @@ type Metrics struct {
 	Stalls   prometheus.Counter
 	limits   *prometheus.CounterVec // exceeded limits, labeled by configuration key
 	balanced []balancedShard
+	Users    *Users // not among Collectors, because its labels name databases and roles
 
 	// byBackend holds the counters of every backend that was ever configured. Entries are never removed, so
 	// sessions can cache pointers to them.
@@ -49,6 +50,7 @@ func New() *Metrics {
 		}, []string{"limit"}),
 	}
 	m.poolWait, m.balanced = make(histogram, m.shards), make([]balancedShard, m.shards)
+	m.Users = newUsers(m.shards)
 	for r := range m.duration {
 		m.duration[r] = make(histogram, m.shards)
 	}

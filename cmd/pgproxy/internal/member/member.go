@@ -162,6 +162,7 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, link
 	if m.main.page != nil {
 		m.status = newStatusServer(cfg.Metrics.Listen, m, m.readiness, m.main.page.Handle, m.pageCertificate())
 		m.status.isBalancer, m.status.gate = m.isBalancer, m.newStatusGate()
+		m.status.allMetrics = prometheus.GathererFunc(m.gatherAll)
 	}
 	first, err := m.clusters.prepare(cfg)
 	if err != nil {

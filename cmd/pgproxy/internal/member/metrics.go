@@ -43,12 +43,21 @@ func registerLogMetrics(registry prometheus.Registerer, queue *logqueue.Queue) {
 	)
 }
 
-// Gather implements prometheus.Gatherer for /metrics. The metrics of a cluster have the label cluster if the
-// configuration has a clusters section. The label is added here because a reload can add that section.
-func (m *member) Gather() ([]*dto.MetricFamily, error) {
+// Gather implements prometheus.Gatherer for a request to /metrics without the token.
+func (m *member) Gather() ([]*dto.MetricFamily, error) { return m.gather(m.running().Metrics.ByUser) }
+
+// gatherAll is Gather for a request with the token.
+func (m *member) gatherAll() ([]*dto.MetricFamily, error) { return m.gather(true) }
+
+// gather returns the metrics, including those by database and user if byUser is true. The metrics of a cluster have the
+// label cluster if the configuration has a clusters section. The label is added here because a reload can add that section.
+func (m *member) gather(byUser bool) ([]*dto.MetricFamily, error) {
 	all := prometheus.Gatherers{m.registry}
 	for _, s := range append(m.clusters.stacks(), m.main) {
 		var own prometheus.Gatherer = prometheus.Gatherers{s.registry, s.statusRegistry}
+		if byUser {
+			own = prometheus.Gatherers{s.registry, s.statusRegistry, s.userRegistry}
+		}
 		if s != m.main || len(m.running().Clusters) > 0 {
 			own = withClusterLabel(own, s.name)
 		}

@@ -45,6 +45,8 @@ type stack struct {
 	registry   *prometheus.Registry
 	// statusRegistry has the metrics that mirror pgproxy status. The page must not read them.
 	statusRegistry *prometheus.Registry
+	// userRegistry has the metrics that name databases and roles.
+	userRegistry *prometheus.Registry
 
 	began time.Time // time since which the cluster has had no lease, until it gets the first one
 
@@ -118,7 +120,7 @@ func newStack(m *member, cfg *activeConfig, deps stackDeps) (s *stack, err error
 	s = &stack{
 		name: deps.name, member: m, host: deps.host, cfg: cfg.Config, log: deps.log, began: deps.began,
 		stopping: make(chan struct{}), retired: make(chan struct{}),
-		registry: prometheus.NewRegistry(), statusRegistry: prometheus.NewRegistry(),
+		registry: prometheus.NewRegistry(), statusRegistry: prometheus.NewRegistry(), userRegistry: prometheus.NewRegistry(),
 	}
 	s.running.Store(cfg)
 	s.names = hostnames.Open(filepath.Join(cfg.DataDir, namesFile), s.log)
@@ -135,6 +137,9 @@ func newStack(m *member, cfg *activeConfig, deps stackDeps) (s *stack, err error
 		return nil, err
 	}
 	if s.upstream, err = s.newUpstream(deps); err != nil {
+		return nil, err
+	}
+	if err := s.userRegistry.Register(s.upstream.UserMetrics()); err != nil {
 		return nil, err
 	}
 	s.writes = s.newWriteWatcher(deps.byReload)

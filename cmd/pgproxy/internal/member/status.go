@@ -41,14 +41,27 @@ type statusServer struct {
 	// isBalancer reports whether an address may send a PROXY header. If it is nil, no address may.
 	isBalancer func(netip.Addr) bool
 	gate       *statusGate
+	// allMetrics provides /metrics for a request with the token.
+	allMetrics prometheus.Gatherer
 }
 
 func newStatusServer(address string, metrics prometheus.Gatherer, readiness func(cluster string) (problems []string, err error), page func(*http.ServeMux), certificate func() (*tls.Certificate, error)) *statusServer {
+	s := &statusServer{address: address, allMetrics: metrics, tls: pageTLS(certificate), http: http.Server{
+		ConnContext:    withConn,
+		ReadTimeout:    statusReadTimeout,
+		WriteTimeout:   30 * time.Second,
+		IdleTimeout:    time.Minute,
+		MaxHeaderBytes: 16 << 10,
+	}}
 	mux := http.NewServeMux()
 	page(mux)
 	scrapes, checks := make(chan struct{}, maxScrapes), make(chan struct{}, maxReadinessChecks)
 	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, r *http.Request) {
-		gather := func() ([]*dto.MetricFamily, error) { return inSlot(r.Context(), scrapes, metrics.Gather) }
+		from := metrics
+		if s.gate.showsToken(r) {
+			from = s.allMetrics
+		}
+		gather := func() ([]*dto.MetricFamily, error) { return inSlot(r.Context(), scrapes, from.Gather) }
 		promhttp.HandlerFor(prometheus.GathererFunc(gather), promhttp.HandlerOpts{}).ServeHTTP(w, r)
 	})
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
@@ -65,13 +78,6 @@ func newStatusServer(address string, metrics prometheus.Gatherer, readiness func
 	}
 	mux.HandleFunc("GET /readyz", ready)
 	mux.HandleFunc("GET /readyz/{cluster}", ready)
-	s := &statusServer{address: address, tls: pageTLS(certificate), http: http.Server{
-		ConnContext:    withConn,
-		ReadTimeout:    statusReadTimeout,
-		WriteTimeout:   30 * time.Second,
-		IdleTimeout:    time.Minute,
-		MaxHeaderBytes: 16 << 10,
-	}}
 	s.http.Handler = withTLS(s.guard(mux))
 	return s
 }

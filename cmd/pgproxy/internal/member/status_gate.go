@@ -42,12 +42,17 @@ func (g *statusGate) stranger(r *http.Request) (netip.Addr, bool) {
 	if g.admits(from) {
 		return from, false
 	}
+	return from.Unmap().WithZone(""), !g.showsToken(r)
+}
+
+// showsToken reports whether a request has the operator token. If g is nil, none has.
+func (g *statusGate) showsToken(r *http.Request) bool {
 	// A browser cannot send a bearer token with its first request, so it may send the token as the password of any user.
 	if _, password, ok := r.BasicAuth(); ok {
 		r = r.Clone(r.Context())
 		r.Header.Set("Authorization", "Bearer "+password)
 	}
-	return from.Unmap().WithZone(""), !g.hasToken(r)
+	return g != nil && g.hasToken(r)
 }
 
 // guard returns a handler that passes only admitted requests and health checks to next.
