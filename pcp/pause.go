@@ -77,9 +77,8 @@ type pauseProgress struct {
 // sendRunning streams the list of sessions that still have a transaction or statement running on the primary.
 func (s *Server) sendRunning(ctx context.Context, r *request) error {
 	primary := s.deps.Cluster.State().Primary
-	all, _ := s.deps.allSessions(ctx)
+	all, _ := s.deps.ClusterSessions(ctx)
 	all = slices.DeleteFunc(all, func(c Session) bool { return c.OnPrimary(primary) == 0 })
-	s.deps.addActivity(ctx, all)
 	return r.out.item(pauseProgress{all})
 }
 

@@ -148,7 +148,8 @@ type Deps struct {
 	// Operate forwards an operator's request to another member, which handles it by calling the function
 	// Answer.
 	Operate func(ctx context.Context, member, verb string, order json.RawMessage) (json.RawMessage, error)
-	// Activity queries pg_stat_activity on a backend for the given process IDs.
+	// Activity queries pg_stat_activity on a backend for the given process IDs, and for the processes that wait for a
+	// lock or block another.
 	Activity func(ctx context.Context, backend string, pids []uint32) (map[uint32]Activity, error)
 	// Blockers describes the sessions that block WAL replay on this host's server. It returns "" if there are
 	// none.

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 )
 
@@ -43,34 +42,23 @@ type Session struct {
 	TransactionSeconds float64 `json:"transaction_seconds,omitempty"`
 
 	ServerPIDs []uint32 `json:"server_pids,omitempty"` // PostgreSQL process IDs, in the order of Backend
-	WaitsFor   string   `json:"waits_for,omitempty"`   // "client", "lock", or the PostgreSQL wait event of the statement
-	Statement  string   `json:"statement,omitempty"`   // start of the running statement, or of the transaction's last one
+	// RunsOn is the backend that runs the statement or has the open transaction. It is empty if none does.
+	RunsOn string `json:"runs_on,omitempty"`
+	// WaitsFor is "client", "lock" or the statement's PostgreSQL wait event. For a wait inside pgproxy, it is "pool",
+	// "primary", "pause" or "standby".
+	WaitsFor  string `json:"waits_for,omitempty"`
+	Statement string `json:"statement,omitempty"` // start of the running or waiting statement, or of the transaction's last one
+	// BlockedBy has the Blocker.Name of each process on RunsOn that holds the awaited lock or is ahead in its queue. Those
+	// that wait for no lock themselves come first.
+	BlockedBy []string `json:"blocked_by,omitempty"`
+	// RootBlockers lists the oldest processes at which the chains of BlockedBy end, because they wait for no lock.
+	RootBlockers []Blocker `json:"root_blockers,omitempty"`
 }
 
 // Pin is one reason why a session keeps its server connection between transactions.
 type Pin struct {
 	Reason string `json:"reason"`
 	End    string `json:"end"` // what the client must do to release the connection
-}
-
-// Activity is the pg_stat_activity information for one server process.
-type Activity struct {
-	WaitType, Wait string // pg_stat_activity.wait_event_type and wait_event
-	Statement      string
-}
-
-// waitsFor returns the value for Session.WaitsFor: "client", "lock", another wait event, or "" if the process
-// is not blocked.
-func (a Activity) waitsFor() string {
-	switch {
-	case a.Wait == "ClientWrite":
-		return "client"
-	case a.WaitType == "Lock":
-		return "lock"
-	case a.Wait == "ClientRead": // the process is idle between two statements
-		return ""
-	}
-	return a.Wait
 }
 
 // sessions responds with this member's sessions, or with those of all members if ?all=1 is set.
@@ -87,8 +75,9 @@ func (s *Server) sessions(ctx context.Context, r *request) error {
 
 // ClusterSessions returns the sessions of all members, and the reason for each member whose sessions are missing.
 func (d *Deps) ClusterSessions(ctx context.Context) (all []Session, absent map[string]string) {
+	listed := time.Now()
 	all, absent = d.allSessions(ctx)
-	d.addActivity(ctx, all)
+	d.addActivity(ctx, all, listed)
 	return all, absent
 }
 
@@ -116,7 +105,7 @@ func (c Session) OnPrimary(primary string) time.Duration {
 	if c.State == "active" && c.StateSeconds != nil {
 		longest = max(longest, *c.StateSeconds)
 	}
-	if !slices.Contains(strings.Fields(c.Backend), primary) {
+	if !slices.Contains(strings.Fields(cmp.Or(c.RunsOn, c.Backend)), primary) {
 		return 0
 	}
 	return time.Duration(longest * float64(time.Second))
@@ -146,45 +135,6 @@ func longestFirst(a, b Session) int {
 		return *s.StateSeconds
 	}
 	return cmp.Or(idle(a)-idle(b), cmp.Compare(length(b), length(a)), strings.Compare(a.Member, b.Member), cmp.Compare(a.ID, b.ID))
-}
-
-// addActivity fills in WaitsFor and Statement of the busy sessions from pg_stat_activity. The fields stay
-// empty if a server does not respond.
-func (d *Deps) addActivity(ctx context.Context, all []Session) {
-	processes := make(map[string][]uint32)
-	each := func(do func(c *Session, server string, pid uint32)) {
-		for i := range all {
-			if all[i].State == "idle" {
-				continue
-			}
-			for j, server := range strings.Fields(all[i].Backend) {
-				if j < len(all[i].ServerPIDs) {
-					do(&all[i], server, all[i].ServerPIDs[j])
-				}
-			}
-		}
-	}
-	each(func(_ *Session, server string, pid uint32) { processes[server] = append(processes[server], pid) })
-	var mu sync.Mutex
-	activity := make(map[string]map[uint32]Activity)
-	var asked sync.WaitGroup
-	for server, pids := range processes {
-		asked.Go(func() {
-			answer, err := d.Activity(ctx, server, pids)
-			if err != nil {
-				d.Logger.Debug("cannot query pg_stat_activity for the session list", "part", "pcp", "error", err)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			activity[server] = answer
-		})
-	}
-	asked.Wait()
-	each(func(c *Session, server string, pid uint32) {
-		if a, ok := activity[server][pid]; ok {
-			c.WaitsFor, c.Statement = a.waitsFor(), oneLine(a.Statement)
-		}
-	})
 }
 
 // pools responds with this member's pools, or with those of all members if ?all=1 is set.

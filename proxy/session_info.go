@@ -4,11 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/text/cleantext"
 	"github.com/pgproxy/pgproxy/proxy/core"
@@ -28,26 +25,18 @@ type SessionInfo struct {
 	Backends                    []string // backends of the server connections that the session holds
 	PIDs                        []uint32 // server process IDs, in the order of Backends
 	Pinned                      []core.Pin
+
+	RunsOn    string // the one of Backends that runs the statement or has the open transaction; empty if none does
+	WaitsFor  string // a wait inside pgproxy: "pool", "primary", "pause" or "standby"
+	Statement string // the running or waiting statement, without comments and constants; empty if unknown
 }
 
 // Sessions describes all sessions, oldest first. It includes clients of the PgBouncer console, but not
 // replication clients.
 func (u *Upstream) Sessions() []SessionInfo {
 	var all []SessionInfo
-	now := monotonic.Now()
 	for _, cs := range u.all() {
-		backends, pids, pinned := cs.serversAndPins()
-		a := cs.activity()
-		var transaction time.Duration
-		if a.transaction != 0 {
-			transaction = time.Duration(max(now-a.transaction, 1))
-		}
-		all = append(all, SessionInfo{
-			Transaction: transaction,
-			ID:          cs.id, Client: cs.client.Addr(), User: cleantext.Name(cs.client.User), Database: cleantext.Name(cs.client.Database),
-			Application: cs.client.application, State: a.state.String(), For: time.Duration(max(now-a.since, 0)), Began: cs.began,
-			Backends: backends, PIDs: pids, Pinned: pinned,
-		})
+		all = append(all, cs.info())
 	}
 	for _, k := range u.consoleClients() {
 		all = append(all, SessionInfo{
@@ -59,17 +48,53 @@ func (u *Upstream) Sessions() []SessionInfo {
 	return all
 }
 
-// serversAndPins returns the backend names and process IDs of the session's server connections, and the
-// reasons why the session is pinned.
+// info describes the session at one moment.
+func (s *clientSession) info() SessionInfo {
+	info := SessionInfo{
+		ID: s.id, Client: s.client.Addr(), User: cleantext.Name(s.client.User), Database: cleantext.Name(s.client.Database),
+		Application: s.client.application, Began: s.began,
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	info.Backends, info.PIDs = s.servers()
+	info.Pinned = s.mu.core.Pins()
+	if sv := s.mu.servers[s.mu.core.WorkingSlot()]; sv != nil {
+		info.RunsOn = sv.serverConn.Backend
+	}
+	a, now := s.activity(), monotonic.Now()
+	// A read that waits for a standby or for a connection to it has no state of its own.
+	if since := cmp.Or(s.io.waitsSince.Load(), s.mu.sampleWait.since); since != 0 && a.state == stateIdle {
+		a.state, a.since = stateQueued, since
+	}
+	info.State, info.For = a.state.String(), time.Duration(max(now-a.since, 0))
+	if a.transaction != 0 {
+		info.Transaction = time.Duration(max(now-a.transaction, 1))
+	}
+	switch phase := s.statementPhase(); {
+	case phase != phaseNone:
+		info.WaitsFor, info.Statement = waitNames[phase], cleantext.Message(s.mu.core.CurrentSummary())
+	case s.mu.suspension.input:
+		info.WaitsFor = waitNames[phasePrimary]
+	}
+	return info
+}
+
+// serversAndPins returns the result of servers, and the reasons why the session is pinned.
 func (s *clientSession) serversAndPins() (names []string, pids []uint32, pinned []core.Pin) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	names, pids = s.servers()
+	return names, pids, s.mu.core.Pins()
+}
+
+// servers returns the backend names and process IDs of the session's server connections. s.mu must be held.
+func (s *clientSession) servers() (names []string, pids []uint32) {
 	for slot := core.Primary; slot <= core.Standby; slot++ {
 		if sv := s.mu.servers[slot]; sv != nil {
 			names, pids = append(names, sv.serverConn.Backend), append(pids, sv.serverConn.PID)
 		}
 	}
-	return names, pids, s.mu.core.Pins()
+	return names, pids
 }
 
 // ErrNoSession is returned by Kill if no session has the given ID.
@@ -107,52 +132,6 @@ func (s *clientSession) kill(why *pgError) {
 			s.upstream.log.Warn("cannot cancel the statement of a killed session", "session", s.id, "error", err)
 		}
 	}
-}
-
-// ServerActivity is the pg_stat_activity information about one server process.
-type ServerActivity struct {
-	WaitType, Wait string // wait_event_type and wait_event; empty if the process is not waiting
-	Statement      string // first 200 characters of the current or last statement
-}
-
-const (
-	activityTimeout = time.Second
-	// activityQuery returns an empty statement if state is NULL, which means that the monitor role may not
-	// see the process's activity.
-	activityQuery = `SELECT pid, coalesce(wait_event_type, ''), coalesce(wait_event, ''),
-	CASE WHEN state IS NULL THEN '' ELSE substr(query, 1, 200) END
-FROM pg_stat_activity WHERE pid = ANY($1)`
-)
-
-// Activity queries pg_stat_activity on the named backend for the given processes. It opens a new connection
-// each time, so it is meant only for operator commands.
-func (u *Upstream) Activity(ctx context.Context, name string, pids []uint32) (map[uint32]ServerActivity, error) {
-	b := u.cluster.State().Backend(name)
-	if b == nil {
-		return nil, fmt.Errorf("no backend %q", name)
-	}
-	ctx, done := context.WithTimeout(ctx, activityTimeout)
-	defer done()
-	conn, err := u.cluster.Connector.OpenMonitor(ctx, *b, nil, "", activityTimeout)
-	if err != nil {
-		return nil, fmt.Errorf("query pg_stat_activity on %s: %w", name, err)
-	}
-	defer conn.Close()
-	rows, err := conn.Query(ctx, activityQuery, pids)
-	if err != nil {
-		return nil, fmt.Errorf("query pg_stat_activity on %s: %w", name, err)
-	}
-	all := make(map[uint32]ServerActivity)
-	var pid uint32
-	var a ServerActivity
-	if _, err := pgx.ForEachRow(rows, []any{&pid, &a.WaitType, &a.Wait, &a.Statement}, func() error {
-		a.Statement = cleantext.Message(a.Statement)
-		all[pid] = a
-		return nil
-	}); err != nil {
-		return nil, fmt.Errorf("query pg_stat_activity on %s: %w", name, err)
-	}
-	return all, nil
 }
 
 // Pools returns the number of server connections for each backend, database and user.

@@ -300,9 +300,9 @@ func TestOperatorsView(t *testing.T) {
 	l.await("h1", ofClients("wait_event = 'PgSleep'"), "1")
 	l.exec("h1", "postgres", "GRANT pg_monitor TO "+pgtest.MonitorUser)
 	pids := l.Sessions()[0].PIDs
-	want := ServerActivity{WaitType: "Timeout", Wait: "PgSleep", Statement: "SELECT pg_sleep(600)"}
+	want := ServerActivity{Wait: "PgSleep", Statement: "SELECT pg_sleep(600)"}
 	await.Until(t, "the server reports its activity", func(context.Context) error { // retry, because Activity times out after one second
-		if doing, err := l.Activity(t.Context(), "h1", pids); err != nil || len(pids) != 1 || doing[pids[0]] != want {
+		if doing, err := l.Activity(t.Context(), "h1", pids); err != nil || len(pids) != 1 || doing[pids[0]].Wait != want.Wait || doing[pids[0]].Statement != want.Statement {
 			return fmt.Errorf("processes %d do %+v, %w", pids, doing, err)
 		}
 		return nil

@@ -19,6 +19,7 @@ func (u *Upstream) Routing() []routing.Database {
 	for i, d := range databases {
 		all[i] = d.Stats.Routing()
 		all[i].Name, reports[d] = cleantext.Name(d.Name), &all[i]
+		all[i].Prepares = u.cluster.Settings().Prepare.Covers(d.Name)
 	}
 	for _, s := range u.all() {
 		if report := reports[s.env.database]; report != nil {

@@ -63,7 +63,7 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	RecentWrite: {
 		"recent_write", "no standby has yet replayed the WAL that the session must see",
-		"reduce the replication lag, or relax balance.consistency if reads may miss recent writes",
+		"this is normal for a table that is written continuously; otherwise reduce the replication lag, or relax balance.consistency if reads may miss recent writes",
 	},
 	Transaction: {"transaction", inTransaction, "set balance.transactions: until_write, or use BEGIN READ ONLY"},
 	TransactionMode: {

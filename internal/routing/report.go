@@ -18,6 +18,7 @@ type Database struct {
 	Preparation []Count `json:"preparation"`
 	Sessions    int     `json:"sessions"`
 	Pins        []Pin   `json:"pins"`
+	Prepares    bool    `json:"prepares,omitempty"` // a rule of pool.prepare names the database
 }
 
 // Count is the number of reads that had one reason.
@@ -83,6 +84,7 @@ func Merge(reports []Database) []Database {
 		d.Prepared += r.Prepared
 		d.Recent += r.Recent
 		d.Sessions += r.Sessions
+		d.Prepares = d.Prepares || r.Prepares
 		d.Routes, d.Preparation = mergeCounts(d.Routes, r.Routes), mergeCounts(d.Preparation, r.Preparation)
 		for _, p := range r.Pins {
 			d.AddPin(p)

@@ -102,28 +102,7 @@ If a member does not respond, its pools are omitted and a warning goes to standa
 				return queryClusters(cmd.Context(), c, (*pcp.Client).Pools, poolsTable)
 			},
 		},
-		{
-			Use:   "sessions",
-			Short: "Show the client sessions of all members",
-			Long: `Show the client sessions of all members. Use it to find slow or blocked statements. Busy
-sessions come first, ordered by how long they have been in their current state.
-
-Columns:
-  ID         session ID, as accepted by "pgproxy kill"
-  BACKEND    servers to which the session has a connection
-  PIN        number of reasons why the session keeps its connection to the primary
-             between transactions; the reasons are listed below the table
-  FOR        time in the current state, or in the running statement
-  WAITS FOR  client (it is not reading its results), lock, or a PostgreSQL wait event
-  PID        server process ID (pg_stat_activity.pid)
-
-On a narrow terminal, values are shortened and some columns are omitted. Output to a pipe is
-complete.`,
-			Args: exactArgs(),
-			RunE: func(cmd *cobra.Command, _ []string) error {
-				return queryClusters(cmd.Context(), c, (*pcp.Client).Sessions, sessionsTable)
-			},
-		},
+		c.sessionsCommand(),
 		c.routingCommand(),
 		c.slotsCommand(),
 		c.eventsCommand(),

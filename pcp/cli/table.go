@@ -323,55 +323,6 @@ func poolsTable(pools []pcp.Pool, v view) string {
 	return v.table(columns, rows)
 }
 
-func sessionsTable(sessions []pcp.Session, v view) string {
-	columns := []column{
-		{name: "ID", alignRight: true, minWidth: 12},
-		{name: "USER", minWidth: 8},
-		{name: "DATABASE", minWidth: 8},
-		{name: "CLIENT", minWidth: 9},
-		{name: "APPLICATION", minWidth: 11},
-		{name: "STATE", minWidth: 8},
-		{name: "BACKEND", minWidth: 8, dropOrder: 5},
-		{name: "PIN", dropOrder: 1}, // the reasons are listed below the table
-		{name: "BEGAN", dropOrder: 2},
-		{name: "FOR", alignRight: true},
-		{name: "WAITS FOR", dropOrder: 4},
-		{name: "PID", alignRight: true, dropOrder: 3},
-		{name: "STATEMENT", minWidth: 20, cutAtEnd: true, dropOrder: 6},
-	}
-	var footer strings.Builder
-	rows := make([][]string, len(sessions))
-	for i, s := range sessions {
-		id, pids := strconv.FormatUint(s.ID, 10), make([]string, len(s.ServerPIDs))
-		if s.Member != "" {
-			id = s.Member + "/" + id
-		}
-		for j, pid := range s.ServerPIDs {
-			pids[j] = decimal(pid)
-		}
-		rows[i] = []string{
-			id, s.User, s.Database, s.Client, orDash(s.Application), s.State, orDash(s.Backend), pins(s), shortTime(s.Began, v.now),
-			optional(s.StateSeconds, seconds), orDash(s.WaitsFor), orDash(strings.Join(pids, " ")), orDash(s.Statement),
-		}
-		for _, p := range s.Pinned {
-			fmt.Fprintf(&footer, "%s: %s, until %s\n", cleantext.Name(id), cleantext.Name(p.Reason), cleantext.Name(p.End))
-		}
-	}
-	text := v.table(columns, rows)
-	if footer.Len() > 0 {
-		text += "\nSessions that are pinned to their primary connection:\n" + footer.String()
-	}
-	return text
-}
-
-// pins returns the PIN column: the number of reasons why the session is pinned, or "-".
-func pins(s pcp.Session) string {
-	if len(s.Pinned) == 0 {
-		return "-"
-	}
-	return strconv.Itoa(len(s.Pinned))
-}
-
 // optional formats *v with show, or returns "-" if v is nil.
 func optional[T any](v *T, show func(T) string) string {
 	if v == nil {

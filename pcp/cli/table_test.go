@@ -157,11 +157,12 @@ func busySessions() []pcp.Session {
 	return []pcp.Session{
 		{
 			Member: "h3", ID: 45, User: "app", Database: "app", Client: "10.77.0.1:52366", Application: "nightly", State: "active", StateSeconds: &long,
-			Began: began, Backend: "h1", ServerPIDs: []uint32{22430}, WaitsFor: "lock", Statement: "ALTER TABLE orders ADD COLUMN total numeric",
+			Began: began, Backend: "h1", ServerPIDs: []uint32{22430}, RunsOn: "h1", WaitsFor: "lock", BlockedBy: []string{"h2/44", "pid 4711"},
+			Statement: "ALTER TABLE orders ADD COLUMN total numeric",
 		},
 		{
 			Member: "h3", ID: 46, User: "app", Database: "app", Client: "10.77.0.1:52362", Application: "export", State: "active", StateSeconds: &slow,
-			Began: began, Backend: "h2", ServerPIDs: []uint32{22431}, WaitsFor: "client", Statement: "COPY orders TO STDOUT",
+			Began: began, Backend: "h2", ServerPIDs: []uint32{22431}, RunsOn: "h2", WaitsFor: "client", Statement: "COPY orders TO STDOUT",
 		},
 		{Member: "h1", ID: 7, User: "app", Database: "app", Client: "10.77.0.50:40000", State: "idle", StateSeconds: &idle, Began: began},
 	}

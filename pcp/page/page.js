@@ -500,7 +500,8 @@ function drawClients() {
     table(e, [['Session', ''], ['User', ''], ['State', ''], ['Waits for', ''], ['Statement', '.e']], rows.map(s => [
       [(s.member ? s.member + '/' : '') + s.id], [['span', {title: s.user + '@' + s.database}, s.user + '@' + s.database], ['small', {title: s.application_name}, s.application_name]],
       [['span', s.state], s.state !== 'idle' && s.state_seconds != null && ['small', s.state_seconds.toFixed(1) + ' s']],
-      [s.waits_for ? [s.waits_for === 'lock' ? 'b.warn' : 'span', s.waits_for] : '–'], [['div.m.two', {title: s.statement || ''}, s.statement || '–']],
+      [s.waits_for ? [s.waits_for === 'lock' ? 'b.warn' : 'span', s.waits_for] : '–', !!s.blocked_by && ['small', {title: s.blocked_by.join(', ')}, 'behind ' + s.blocked_by[0]]],
+      [['div.m.two', {title: s.statement || ''}, s.statement || '–'], !!s.runs_on && ['small', 'on ' + s.runs_on]],
     ]), none);
   } else {
     table(e, [['Server', ''], ['Database', ''], ['User', ''], ['Idle', '.r'], ['Used', '.r'], ['Size', '.r'], ['Waiting', '.r']], rows.map(p => [

@@ -174,10 +174,14 @@ func (o *operator) processInfo(ctx context.Context, id string) ([]byte, error) {
 				node = slices.IndexFunc(nodes, func(n pcp.Node) bool { return n.Name == servers[i] })
 				pid = strconv.FormatUint(uint64(c.ServerPIDs[i]), 10)
 			}
+			statement := c.Statement
+			if i < len(servers) && c.RunsOn != "" && c.RunsOn != servers[i] {
+				statement = ""
+			}
 			count++
 			rows = append(rows, message('p', "ProcessInfo", number, began, "1", strconv.Itoa(i), strconv.Itoa(max(node, 0)),
 				c.Database, c.User, began, began, "", idle, "3", "0", "1", pid, "1", processStatus(c.State),
-				"0", host, port, c.Statement)...) // the last four fields were added in pgpool-II 4.5 and 4.7
+				"0", host, port, statement)...) // the last four fields were added in pgpool-II 4.5 and 4.7
 		}
 	}
 	if count == 0 && id != "0" {

@@ -213,6 +213,19 @@ func (c *Core) Shutdown(raw []byte) bool {
 // Busy returns the slot from which the client awaits responses, or None.
 func (c *Core) Busy() Slot { return c.exchange.busy() }
 
+// WorkingSlot returns the slot whose server runs the client's statement or has its open transaction, or None.
+func (c *Core) WorkingSlot() Slot {
+	switch busy, tx := c.exchange.busy(), c.exchange.txSlot(); {
+	case busy != None:
+		return busy
+	case tx != None:
+		return tx
+	case c.ClientOnPrimary(): // a pipeline without Sync
+		return Primary
+	}
+	return None
+}
+
 // proxyError returns an ErrorResponse of severity ERROR whose message begins with "pgproxy: ".
 func proxyError(code, text string) []byte {
 	return pgwire.AppendError(nil, pgwire.SeverityError, code, "pgproxy: "+text, "", "")

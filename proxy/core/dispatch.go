@@ -155,6 +155,25 @@ func (c *Core) QueuedSummary() (summary string) {
 	return summary
 }
 
+// CurrentSummary returns lb.Verdict.Summary for the statement whose response the client awaits, or "" if that is unknown.
+func (c *Core) CurrentSummary() string {
+	slot := c.exchange.busy()
+	if slot == None {
+		return c.QueuedSummary()
+	}
+	s := c.exchange.conn(slot)
+	for _, e := range s.responses[s.head:] {
+		switch {
+		case e.hidden:
+		case e.verdict != nil:
+			return e.verdict.Summary
+		case e.st != nil && e.st.verdict != nil:
+			return e.st.verdict.Summary
+		}
+	}
+	return ""
+}
+
 // Unsent reports whether client messages have been routed but not sent yet, for example because the core is
 // still preparing the server connection for them.
 func (c *Core) Unsent() bool { return len(c.input.queued) > 0 && c.input.batch.slot != None }

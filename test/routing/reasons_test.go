@@ -78,7 +78,7 @@ func TestReasons(t *testing.T) {
 		p := start(t, "transactions: primary, consistency: eventual, primary_patterns: [matched]", "session", nil)
 		p.awaitSetters(t)
 		p.checkScripts(t, defaultReasons)
-		if out := p.command(t, "routing"); strings.Contains(out, "secret") || !strings.Contains(out, "select undeclared (?)") || !strings.Contains(out, "function undeclared") {
+		if out := p.command(t, "routing", "--all"); strings.Contains(out, "secret") || !strings.Contains(out, "select undeclared (?)") || !strings.Contains(out, "function undeclared") {
 			t.Errorf("pgproxy routing printed\n%s\nwant the call of undeclared without its constant and comment", out)
 		}
 		conn := connect(t, p.Proxy)
@@ -89,7 +89,7 @@ func TestReasons(t *testing.T) {
 		p.check(t, conn, simple, "EXECUTE p", "transaction client")
 		p.check(t, conn, extended, "TABLE fixed", "transaction before_write")
 		p.check(t, conn, simple, "TABLE fixed", "transaction simple_before_write")
-		if out := strings.Join(strings.Fields(p.command(t, "routing")), " "); !strings.Contains(out, "Set both balance.transactions: until_write and constants: true") {
+		if out := strings.Join(strings.Fields(p.command(t, "routing", "--all")), " "); !strings.Contains(out, "Set both balance.transactions: until_write and constants: true") {
 			t.Errorf("pgproxy routing printed\n%s\nwant the advice to set until_write and constants", out)
 		}
 		for range 100 + p.report(t).Reads {

@@ -43,7 +43,7 @@ func testSlowPlan(t *testing.T, binary string, c *pgtest.Cluster) {
 		p.alter("SELECT") // alter adds a table, and the fallback must survive that schema change
 		p.unnamed(b)
 	}
-	out, err := osexec.CommandContext(t.Context(), binary, "routing", "--socket", proxy.Socket).CombinedOutput()
+	out, err := osexec.CommandContext(t.Context(), binary, "routing", "--all", "--socket", proxy.Socket).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "slow_plan: the statement was much slower when prepared") {
 		t.Errorf("pgproxy routing returned %v and printed\n%s\nwant the reason slow_plan", err, out)
 	}

@@ -167,6 +167,7 @@ func (s *stack) sessions() []pcp.Session {
 			ID:                 c.ID, User: c.User, Database: c.Database, Client: c.Client, Application: c.Application,
 			State: c.State, StateSeconds: &since, Began: c.Began, Pinned: pinned,
 			Backend: strings.Join(c.Backends, " "), ServerPIDs: c.PIDs,
+			RunsOn: c.RunsOn, WaitsFor: c.WaitsFor, Statement: c.Statement,
 		})
 	}
 	return all
@@ -176,7 +177,14 @@ func (s *stack) activity(ctx context.Context, backend string, pids []uint32) (ma
 	doing, err := s.upstream.Activity(ctx, backend, pids)
 	all := make(map[uint32]pcp.Activity, len(doing))
 	for pid, a := range doing {
-		all[pid] = pcp.Activity(a)
+		shown := pcp.Activity{
+			WaitType: a.WaitType, Wait: a.Wait, Statement: a.Statement, State: a.State, Age: a.Age,
+			User: a.User, Application: a.Application, Client: a.Client,
+		}
+		if len(a.Blockers) > 0 {
+			shown.Lock = &pcp.LockWait{Blockers: a.Blockers}
+		}
+		all[pid] = shown
 	}
 	return all, err
 }
