@@ -128,7 +128,8 @@ func finishDetachPhase(p *pass) {
 	}
 	if best != nil {
 		best = p.soonestOfEquals(best, reported, o.Old)
-		lag, missing := p.excessiveLag(*best, reported, old, !tried && p.canRestart(old))
+		// A blocked primary that has shut down cleanly could not send its last WAL after a restart either.
+		lag, missing := p.excessiveLag(*best, reported, old, !tried && p.canRestart(old) && !forBlockage(o))
 		lost := p.lostFor(old)
 		hadNoTimeToRestart := !tried && p.downBeforeOperation(old) < p.in.StartWait
 		deservesRestart := lost < p.in.StartWait || hadNoTimeToRestart

@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	seeds = flag.Int("seeds", 0, "number of runs to simulate; the default is enough to cover every kind of event, and -short uses a twelfth of it")
+	seeds = flag.Int("seeds", 0, "number of runs to simulate; the default is enough to cover every kind of event, and -short uses a tenth of it")
 	first = flag.Uint64("first", 1, "seed of the first run")
 	most  = flag.Int("most", 3, "stop after this many violations")
 	only  = flag.Uint64("seed", 0, "simulate only the run with this seed, and print its trace")
@@ -24,7 +24,7 @@ var (
 
 // regressionSeeds are additional seeds beyond the default range. The first is one of the few runs in which a
 // fenced server becomes the primary again. Each of the others has exposed a violation of a rule.
-var regressionSeeds = []uint64{2514, 5906, 6104, 10696, 11483, 14563, 14888, 402986, blockedSeeds + 137, blockedSeeds + 612}
+var regressionSeeds = []uint64{2514, 5906, 6104, 10696, 11483, 14563, 14888, 402986, blockedSeeds + 11, blockedSeeds + 137, blockedSeeds + 612}
 
 // play simulates one run and returns its event counts and any violation. If there is no mutant, the error
 // includes the end of the trace.
@@ -58,7 +58,7 @@ func TestSchedules(t *testing.T) {
 	if count == 0 {
 		more = regressionSeeds
 		if count = schedules; testing.Short() {
-			count /= 12
+			count /= 10
 		}
 	}
 	var next atomic.Uint64
