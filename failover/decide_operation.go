@@ -231,7 +231,7 @@ func adoptPromotedCandidate(p *pass) {
 	if l.ReportsOn(o) && l.Promoted && succeedsOld {
 		p.propose(cluster.Command{
 			Kind: cluster.KindAdoptPrimary, Backend: b.Name, Timeline: l.Timeline, SystemID: p.state.SystemID,
-			History: l.History, Reason: o.Kind.String(),
+			History: l.History, Reason: o.Kind.String(), Promoted: new(l.Promotion),
 		})
 		return
 	}

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// problemClearDelay is how long a problem must be absent before it is recorded as resolved. An overloaded
-	// server responds in time now and then, and without the delay each such moment would add events.
+	// problemClearDelay is how long a problem must be absent before it is recorded as resolved, unless its end is
+	// proven. An overloaded server responds in time now and then, and without the delay each such moment would add events.
 	problemClearDelay = 30 * time.Second
 	// streamWait is how long a standby may receive no WAL before that is reported as a problem. An agent
 	// waits equally long for a rewound standby to stream, so by then it has tried its own repairs.
@@ -55,7 +55,8 @@ func updateProblems(p *pass) {
 			if known.Backend != b.Name || known.Kind == cluster.ProblemNotAdopted || known.Kind == cluster.ProblemCommitsKept {
 				continue
 			}
-			if !slices.ContainsFunc(found, known.Same) && p.absentFor(known) >= clearDelayFor(known.Kind) {
+			over := p.provenOver(b, known) || p.absentFor(known) >= clearDelayFor(known.Kind)
+			if over && !slices.ContainsFunc(found, known.Same) {
 				p.proposeProblem(known, true)
 			}
 		}
@@ -77,6 +78,28 @@ func (p *pass) detailChanged(now, before cluster.Problem) bool {
 	fromAgent := l != nil && slices.Contains(l.Known(), now)
 	lasts := now.Kind == cluster.ProblemNoReaders || now.Kind == cluster.ProblemNotReady || fromAgent
 	return lasts && now.Detail != before.Detail
+}
+
+// provenOver reports whether the reports show that the action has succeeded whose failure is a problem of b. The
+// caller must also check that no report shows the problem.
+func (p *pass) provenOver(b *cluster.Backend, known cluster.Problem) bool {
+	l := p.agentReport(b)
+	switch known.Kind {
+	case cluster.ProblemLoginRefused: // The members may have different passwords.
+		return !slices.ContainsFunc(p.in.Voters, func(member string) bool {
+			loggedIn := slices.ContainsFunc(p.views[b.Name].probes, func(s *memberProbe) bool { return s.member == member && s.Ready })
+			return !loggedIn && (p.in.present(member) || p.in.yetToReport(member))
+		})
+	case cluster.ProblemAgentLockedOut:
+		return l.ServerIs(cluster.ServerPrimary, cluster.ServerStandby)
+	case cluster.ProblemNotStreaming:
+		o, ready := p.readyObservation(b)
+		return ready && streamsOn(o, p.state.Timeline) && !p.stalled(b) && p.state.UpPrimary() != nil
+	case cluster.ProblemServerRestart: // The agent reports the settings a moment before the problems of the same check.
+		return l != nil && l.Settings != nil && p.absentFor(known) >= time.Second
+	default:
+		return false
+	}
 }
 
 // clearDelayFor returns how long a problem must be absent before it is ended. The delay is short for

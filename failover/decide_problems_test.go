@@ -209,3 +209,28 @@ func TestProblemsOfLostPrimary(t *testing.T) {
 		{"a failover is in progress", (*threeHosts).beginFailover, ""},
 	})
 }
+
+// TestProvenProblemsEndAtOnce has a problem of h2 that was last seen two seconds ago.
+func TestProvenProblemsEndAtOnce(t *testing.T) {
+	had := func(kind cluster.ProblemKind, changes ...func(*threeHosts)) func(*threeHosts) {
+		return func(c *threeHosts) {
+			c.recordOnlyProblem("h2", kind, "detail")
+			c.Known.Troubled = map[cluster.Problem]time.Time{c.State.Problems[0].Key(): c.ago(2 * time.Second)}
+			for _, change := range changes {
+				change(c)
+			}
+		}
+	}
+	checkHostsVariants(t, problemChangesIn(updateProblems), nil, []hostsVariant[string]{
+		{"every member has logged in", had(cluster.ProblemLoginRefused), "h2-login_refused"},
+		{"a member gets no response", had(cluster.ProblemLoginRefused, func(c *threeHosts) { c.probes("h2", probeTimesOut(time.Second), "m3") }), ""},
+		{"a member is still refused", had(cluster.ProblemLoginRefused, func(c *threeHosts) { c.probe("m3", "h2").LoginRefused = "wrong password" }), ""},
+		{"a member has yet to report to a new leader", had(cluster.ProblemLoginRefused, func(c *threeHosts) { c.elected(0, "m3") }), ""},
+		{"the agent has queried the server", had(cluster.ProblemAgentLockedOut), "h2-agent_locked_out"},
+		{"it has not", had(cluster.ProblemAgentLockedOut, func(c *threeHosts) { c.local("m2").Server = cluster.ServerUnknown }), ""},
+		{"the standby streams", had(cluster.ProblemNotStreaming), "h2-not_streaming"},
+		{"the agent has read the settings", had(cluster.ProblemServerRestart, func(c *threeHosts) { c.local("m2").Settings = map[string]string{} }), "h2-server_needs_restart"},
+		{"it has just started", had(cluster.ProblemServerRestart, func(c *threeHosts) { c.local("m2").Settings = nil }), ""},
+		{"one quick response proves nothing", had(cluster.ProblemSlow), ""},
+	})
+}

@@ -393,3 +393,30 @@ func TestNotSettled(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// TestAcceptLossSaysWhatItDeletes checks the dry run of promote --accept-loss, and the plan of a takeover.
+func TestAcceptLossSaysWhatItDeletes(t *testing.T) {
+	f := newFixture(t)
+	f.apply(cluster.Command{Kind: cluster.KindMaxLoss, MaxLoss: time.Minute})
+	f.start()
+	dryRun := func() (said string, err error) {
+		_, err = f.client().Switchover(t.Context(), "h2", SwitchoverOptions{AcceptLoss: true, DryRun: true}, func(e Event) error {
+			said += e.Text + "\n"
+			return nil
+		})
+		return said, err
+	}
+	if said, err := dryRun(); err == nil || said != "" {
+		t.Errorf("while the primary works, got %q and %v, want only a refusal", said, err)
+	}
+	f.apply(cluster.Command{Kind: cluster.KindSetStatus, Backend: "h1", Status: cluster.StatusDown})
+	said, err := dryRun()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, text := range []string{said, NewTakeoverPlan("h2", []string{"h1"}, "the last commits", f.log.State()).Question()} {
+		if !strings.Contains(text, "deleted from h1 as soon as its pgproxy runs") || !strings.Contains(text, "To keep them, run pgproxy detach h1") {
+			t.Errorf("got %q, want it to say when the commits are deleted, and how to keep them", text)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package pcp
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -26,6 +27,10 @@ type Event struct {
 	Node    string `json:"node,omitempty"`    // affected server; empty if the event concerns the whole cluster
 	Reason  string `json:"reason,omitempty"`  // cause of the event
 	By      string `json:"by,omitempty"`      // operator whose command caused the event, if any
+	// Internal is true for a step of pgproxy's own protocols, which the text of pgproxy events omits.
+	Internal bool `json:"internal,omitempty"`
+	// MissingUntil is set in the first event of a list that is cut off. Events up to that time may have been dropped.
+	MissingUntil time.Time `json:"missing_until,omitzero"`
 }
 
 // connectPrefix matches the text that pgx puts before the cause of a failed connection attempt. One error can
@@ -52,7 +57,7 @@ func Brief(text string) string {
 func newEvent(e cluster.Event) Event {
 	v := Event{
 		At: e.At, Epoch: e.Epoch, Backend: e.Backend, Node: e.Backend, Text: Brief(e.Text()),
-		Kind: e.Kind.String(), Problem: e.Problem.String(), Reason: Brief(e.Why()),
+		Kind: e.Kind.String(), Problem: e.Problem.String(), Reason: Brief(e.Why()), Internal: e.Internal(),
 	}
 	if e.Kind == cluster.EventTrouble {
 		v.Reason = v.Text
@@ -77,14 +82,23 @@ func newEvents(events []cluster.Event) []Event {
 	return all
 }
 
-// Events returns the most recent events, oldest first.
-func (d *Deps) Events() []Event { return newEvents(d.Cluster.State().Events) }
+// allEvents returns the stored events, and marks the list if it is cut off.
+func allEvents(s *cluster.State) []Event {
+	all := newEvents(s.Events)
+	if len(all) > 0 {
+		all[0].MissingUntil = s.EventsMissingUntil()
+	}
+	return all
+}
+
+// Events returns the newest of the stored events, oldest first.
+func (d *Deps) Events() []Event { return newEvents(d.Cluster.State().WithRecentEvents().Events) }
 
 func (s *Server) events(ctx context.Context, r *request) error {
 	if r.flag("follow") {
 		return s.followEvents(ctx, r)
 	}
-	return r.out.value(s.deps.Events())
+	return r.out.value(allEvents(s.deps.Cluster.State()))
 }
 
 // Loss describes the transactions and WAL of a former primary that the new primary did not receive.
@@ -100,12 +114,23 @@ type Change struct {
 	Kind     string    `json:"kind"` // "failover", "switchover", "outage", or "unknown" if no operation caused the change
 	Reason   string    `json:"reason"`
 	Summary  string    `json:"summary,omitempty"` // Reason without the errors of servers and drivers; empty if Reason has no code
-	By       string    `json:"by"`                // operator who requested the change, if any
+	By       string    `json:"by"`                // operator who requested the change or gave Command, if any
 	NoWrites float64   `json:"no_writes_seconds"` // duration of the write outage in seconds
-	Lost     *Loss     `json:"lost"`              // data that To did not receive; null if that cannot be determined
+	Lost     *Loss     `json:"lost"`              // data that To did not receive, without Unacknowledged; null if that cannot be determined
 	Unknown  string    `json:"unknown,omitempty"` // why Lost is null
-	// EmptiedUnlogged is true if a switchover or the rollback of an upgrade has emptied unlogged tables. Lost does not count their rows.
+	// EmptiedUnlogged is true if the change has emptied unlogged tables. Lost does not count their rows.
 	EmptiedUnlogged bool `json:"emptied_unlogged,omitempty"`
+	// Command is the operator's command for which a failover or an outage has waited, such as "promote --accept-loss".
+	Command string `json:"command,omitempty"`
+	Restart bool   `json:"restart,omitempty"` // the switchover was a restart of the primary
+	// Protected is true if synchronous replication has kept every acknowledged commit in a failover. Unacknowledged then
+	// counts the discarded commits, once From is back.
+	Protected      bool   `json:"protected,omitempty"`
+	Unacknowledged uint64 `json:"unacknowledged,omitempty"`
+	// MissingAfter is the time after which commits may be missing. It is zero if none is missing, or if it is unknown.
+	MissingAfter time.Time `json:"missing_after,omitzero"`
+	// OlderMissing is set in the first entry of a history that is full, so that entries may have been dropped.
+	OlderMissing bool `json:"older_missing,omitempty"`
 }
 
 // KindOutage is the Kind of a Change that is an outage without a failover or switchover.
@@ -124,11 +149,21 @@ func newChange(s *cluster.State, c cluster.Change) Change {
 			reason = summary + ": " + u.Failed
 		}
 	}
-	return Change{
+	change := Change{
 		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: kind, Reason: reason,
-		Summary: summary, EmptiedUnlogged: c.EmptiedUnlogged(),
+		Summary: summary, EmptiedUnlogged: c.EmptiedUnlogged(), Restart: c.InPlace, Protected: c.Protected,
 		By: operatorOf(c.Cause, c.Reason), NoWrites: c.NoWrites.Seconds(), Lost: c.Lost, Unknown: unknownLoss(s, c),
 	}
+	if o := c.Order; o != nil {
+		change.By, change.Command = o.Cause.Operator, o.Command
+	}
+	switch discarded := cmp.Or(c.Lost, new(Loss)); {
+	case c.Protected:
+		change.Lost, change.Unknown, change.Unacknowledged = &Loss{Bytes: discarded.Bytes}, "", discarded.Transactions
+	case c.Lost == nil || discarded.Transactions > 0:
+		change.MissingAfter = c.LastCommit
+	}
+	return change
 }
 
 // unknownLoss returns the reason why the data loss of a change is not known, or "" if it is known.
@@ -161,10 +196,13 @@ func history(s *cluster.State) []Change {
 	for _, c := range s.Changes {
 		all = append(all, newChange(s, c))
 	}
+	if len(all) >= cluster.MaxChanges {
+		all[0].OlderMissing = true
+	}
 	return all
 }
 
-// Events returns the most recent events, oldest first.
+// Events returns the stored events, oldest first.
 func (c *Client) Events(ctx context.Context) (all []Event, err error) {
 	return all, c.get(ctx, "events", &all)
 }

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/planned"
 )
 
 // This file decides when a switchover needs the operator's consent, because it would destroy unlogged data or a logical slot.
+// It also describes what the consent to lose commits deletes.
 
 // lossRefusals holds the errors with which a switchover would fail unless the operator accepts the losses.
 type lossRefusals struct {
@@ -62,6 +64,33 @@ func (c *Client) CheckLosses(ctx context.Context, node string, o SwitchoverOptio
 	}
 	if text := plan.Refusals.Slots; text != "" && !o.LoseSlots {
 		err = errors.Join(err, errors.New(text))
+	}
+	return err
+}
+
+// KindCommitsEnd is the Kind of the events with which Switchover describes what AcceptLoss deletes, and how to keep it.
+const KindCommitsEnd = "commits_end"
+
+// describeAcceptedLoss returns sentences on the fate of the commits that node lacks, if it replaces the last primary.
+func describeAcceptedLoss(s *cluster.State, node string) []string {
+	old := s.LastPrimary()
+	if s.OnDisk(old) {
+		return []string{"The commits that " + node + " lacks stay on the DRBD disk of " + old + " until you discard them; see drbd.md. " +
+			"A streaming standby that has them loses them as soon as " + node + " is the primary."}
+	}
+	return []string{
+		"The commits that " + node + " lacks are deleted from " + old + " as soon as its pgproxy runs and " + node + " is the primary. " +
+			"A standby that has them loses them too, and the WAL archive may lack them.",
+		"To keep them, run pgproxy detach " + old + " before that, and likewise for such a standby. " +
+			`Then save the rows as "A server keeps commits" in troubleshooting.md describes.`,
+	}
+}
+
+// sendAcceptedLoss streams the result of describeAcceptedLoss.
+func (s *Server) sendAcceptedLoss(r *request, node string) (err error) {
+	state := s.deps.Cluster.State()
+	for _, text := range describeAcceptedLoss(state, node) {
+		err = errors.Join(err, r.out.item(Event{At: time.Now(), Epoch: state.Epoch, Kind: KindCommitsEnd, Text: text}))
 	}
 	return err
 }

@@ -172,6 +172,12 @@ func (s *Server) acceptLoss(ctx context.Context, r *request, node string, hostOf
 	if err := s.sendSlotWarnings(r, node, slotWarnings(slots, nil, node)); err != nil {
 		return err
 	}
+	// A command that is going to be refused deletes nothing.
+	if _, refusal := cluster.Apply(*s.deps.Cluster.State(), c); refusal == nil {
+		if err := s.sendAcceptedLoss(r, node); err != nil {
+			return err
+		}
+	}
 	before := s.deps.Cluster.State().Epoch
 	if _, _, err := s.propose(ctx, r, c); err != nil {
 		return err

@@ -38,6 +38,11 @@ func (s *Server) interruptRecovery(ctx context.Context, r *request, o nodeReques
 	if err := s.sendSlotWarnings(r, o.Node, slotWarnings(lost, nil, o.Node)); err != nil {
 		return err
 	}
+	if !proven {
+		if err := s.sendAcceptedLoss(r, o.Node); err != nil {
+			return err
+		}
+	}
 	begun, _, err := s.propose(ctx, r, cluster.Command{
 		Kind: cluster.KindBegin, Operation: cluster.Failover, Backend: old, Target: o.Node, Override: !proven,
 	})

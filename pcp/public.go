@@ -51,6 +51,12 @@ func (s *Server) public() *Server {
 	p := &Server{deps: s.deps.Public(), log: s.log}
 	p.endpoints = p.verbs()
 	p.endpoints["GET clusters"], p.endpoints["GET pools"] = s.clusters, s.pools
+	p.endpoints["GET events"] = func(ctx context.Context, r *request) error {
+		if r.flag("follow") {
+			return p.followEvents(ctx, r)
+		}
+		return r.out.value(allEvents(diagnosis.PublicState(s.deps.Cluster.State())))
+	}
 	p.endpoints["GET slots"] = func(ctx context.Context, r *request) error {
 		if err := s.slots(ctx, r); err != nil {
 			return conflict("the logical slots are not known")
@@ -79,11 +85,11 @@ type publicState struct{ full, public *cluster.State }
 // State implements Cluster.
 func (c *publicCluster) State() *cluster.State { return c.of(c.full.Cluster.State()) }
 
-// of returns the public part of full.
+// of returns the public part of full. It omits the older events, which are slow to redact.
 func (c *publicCluster) of(full *cluster.State) *cluster.State {
 	last := c.last.Load()
 	if last == nil || last.full != full {
-		last = &publicState{full, diagnosis.PublicState(full)}
+		last = &publicState{full, diagnosis.PublicState(full.WithRecentEvents())}
 		c.last.Store(last)
 	}
 	return last.public

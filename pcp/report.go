@@ -28,6 +28,8 @@ type MemberReport struct {
 	Versions      string `json:"versions"`
 	Configuration string `json:"configuration"` // the values in effect that are not the default
 	Log           string `json:"log"`
+	// ServerLog has the lines on starts, promotions and crashes from the log of the member's server, if it has an agent.
+	ServerLog string `json:"server_log,omitempty"`
 }
 
 // bugReport responds with the parts of all members, including witnesses. It needs no leader.

@@ -84,7 +84,11 @@ func (s *Server) followEvents(ctx context.Context, r *request) error {
 func (s *Server) eventSender(r *request, after uint64) func(*cluster.State) (bool, error) {
 	return func(state *cluster.State) (bool, error) {
 		for _, e := range eventsAfter(state, after) {
-			if err := r.out.item(newEvent(e)); err != nil {
+			event := newEvent(e)
+			if after == 0 {
+				event.MissingUntil = state.EventsMissingUntil()
+			}
+			if err := r.out.item(event); err != nil {
 				return true, err
 			}
 			after = e.Epoch

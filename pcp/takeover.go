@@ -47,6 +47,9 @@ func NewTakeoverPlan(member string, off []string, loss string, s *cluster.State)
 	add(standby && len(s.Logical.Names()) > 0 && !s.Shares(s.LastPrimary(), own.Name),
 		"These logical slots are lost if "+own.Name+" has no ready copy, and always with --accept-loss: "+strings.Join(s.Logical.Names(), ", ")+".")
 	add(s.Paused != nil, "The cluster stays paused until you run pgproxy resume.")
+	if standby && loss != "" && s.Restore == nil {
+		p.Effects = append(p.Effects, describeAcceptedLoss(s, own.Name)...)
+	}
 	return p
 }
 

@@ -29,7 +29,7 @@ type proposeResponse struct {
 }
 
 // Propose sends c to the leader, which applies it after all earlier commands. It waits until this member has
-// applied the command too, and returns the resulting state.
+// applied the command too, and returns the resulting state. That state may have only the recent events.
 //
 // After ErrNoLeader or an error from cluster.Apply, such as cluster.ErrEpoch, nothing has changed. After any
 // other error, c may have been applied or may still be applied later.
@@ -149,7 +149,7 @@ func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeResp
 	// Followers learn that an entry is committed from the next entry, so send one now.
 	go l.n.write(func() raft.Future { return l.n.raft.Barrier(time.Second) })
 	s := result.state
-	data, err := cluster.EncodeState(s)
+	data, err := cluster.EncodeState(*s.WithRecentEvents())
 	return proposeResponse{State: data, state: &s}, err
 }
 

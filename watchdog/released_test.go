@@ -90,9 +90,6 @@ func testReleasedStateIsRaised(t *testing.T, r release) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(before.Events) == cluster.MaxEvents { // The new event displaces the oldest.
-		before.Events = before.Events[1:]
-	}
 	after.Format, after.Epoch, after.Events = before.Format, before.Epoch, after.Events[:len(before.Events)]
 	if got, want := encodeState(t, &after), encodeState(t, &before); !bytes.Equal(got, want) {
 		t.Errorf("state without the new level and its event:\n got %s\nwant %s", got, want)

@@ -53,8 +53,9 @@ func newReportCommand() *cobra.Command {
 		Use:   "report [FILE]",
 		Short: "Write an archive for a bug report",
 		Long: `Write a tar.gz archive with the versions, configuration and last 1,000 log lines of each member
-that responds, and the output of status, history, events and related commands. It also has this
-host's configuration file and journal, even if pgproxy is down. Run the command as root.
+that responds, and the output of status, history, events and related commands. From each server log
+it takes the English messages on starts, stops, promotions and crashes. It also has this host's
+configuration file and journal, even if pgproxy is down. Run the command as root.
 
 The archive has names and addresses, but no secrets or statements. It omits commands, URLs, the text
 of errors, and log lines about clients. Only its owner can read it. FILE must not exist, and is
@@ -171,6 +172,9 @@ func (c *reportCommand) addMembers(ctx context.Context, socket string) {
 		c.add(dir+"/versions.txt", part.Versions)
 		c.add(dir+"/configuration.txt", part.Configuration)
 		c.add(dir+"/log.txt", redact.Log(part.Log, logqueue.RecentLines)) // Release 1.5.0 hides less.
+		if part.ServerLog != "" {
+			c.add(dir+"/postgresql.txt", part.ServerLog)
+		}
 	}
 	for name, why := range report.Absent {
 		c.miss("member "+name, why)

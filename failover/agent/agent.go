@@ -80,6 +80,7 @@ type Agent struct {
 	problems   problemFinder
 	comparer   walComparer
 	extensions extensionChecker
+	unlogged   unloggedWatch
 	upgrade    upgradeKeeper
 	restorer   restorer
 

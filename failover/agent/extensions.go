@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -78,6 +79,7 @@ func (c *extensionChecker) run(ctx context.Context) {
 				c.a.log.Debug("could not read the HBA rules", "err", err)
 			}
 			cancel()
+			c.a.unlogged.update(os.DirFS(c.a.server.DataDir()))
 		}
 	}
 }

@@ -277,7 +277,8 @@ SELECT
 	CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END,
 	CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END,
 	pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(),
-	(SELECT timeline_id FROM pg_control_checkpoint()), (SELECT min_recovery_end_timeline FROM pg_control_recovery())`
+	(SELECT timeline_id FROM pg_control_checkpoint()), (SELECT min_recovery_end_timeline FROM pg_control_recovery()),
+	floor(extract(epoch FROM pg_last_xact_replay_timestamp()))::bigint`
 
 // queryServer fills in s by running inspectQuery on the server.
 func (a *Agent) queryServer(ctx context.Context, s *inspection) {
@@ -316,6 +317,10 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	a.disk.recordFlush(flushed, inserted)
 	receivedTo, replayed := r.LSN(), r.LSN()
 	control := max(uint32(r.Number()), uint32(r.Number()))
+	if seconds := r.Number(); seconds > 0 {
+		s.Promotion.LastCommit = time.Unix(int64(seconds), 0).UTC()
+	}
+	s.Promotion.Unlogged = a.unlogged.found.Load()
 	dir := a.server.DataDir()
 	if walFile != "" {
 		s.State, s.End = cluster.ServerPrimary, flushed

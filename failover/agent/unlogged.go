@@ -7,6 +7,8 @@ import (
 	"os"
 	"path"
 	"strings"
+	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -51,6 +53,20 @@ func (a *Agent) UnloggedTables(ctx context.Context) (names []string, err error) 
 		}
 	}
 	return names, nil
+}
+
+// unloggedWatch knows whether the server has unlogged relations, so that a promotion need not wait for a search.
+type unloggedWatch struct {
+	found atomic.Bool
+	next  time.Time // earliest time of the next search; only update uses it
+}
+
+// update repeats the search, but spends at most a thousandth of the time on it.
+func (w *unloggedWatch) update(dataDir fs.FS) {
+	if began := time.Now(); began.After(w.next) {
+		w.found.Store(len(unloggedFiles(dataDir)) > 0)
+		w.next = began.Add(min(1000*time.Since(began), 10*time.Minute))
+	}
 }
 
 // unloggedFiles has an entry for the OID of each database with an unlogged relation, which spares a login to the others. The

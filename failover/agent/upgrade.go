@@ -44,6 +44,9 @@ func (a *Agent) Paths() pgupgrade.Paths { return a.server.Paths() }
 // LogFile is like Paths for the key log_file.
 func (a *Agent) LogFile() string { return a.server.LogFile() }
 
+// LogFiles returns the files that have the recent server log, newest first.
+func (a *Agent) LogFiles() []string { return a.server.LogFiles() }
+
 // path returns the path of one of the upgrade's records.
 func (k *upgradeKeeper) path(name string) string {
 	return filepath.Join(pgupgrade.Directory(k.a.deps.DataDir), name)

@@ -143,20 +143,6 @@ func (e *edit) apply(c Command) error {
 	return change(e, b, c)
 }
 
-// addEvent appends an event and marks the State as changed. The first event of a command increments the
-// epoch.
-func (e *edit) addEvent(event Event) {
-	if !e.changed {
-		e.changed = true
-		e.Epoch++
-	}
-	event.At, event.Epoch = e.at, e.Epoch
-	e.Events = append(e.Events, event)
-	if n := len(e.Events) - MaxEvents; n > 0 {
-		e.Events = slices.Delete(e.Events, 0, n)
-	}
-}
-
 // setStatusAndRole sets the status and role of b, and updates b.Since if either changes.
 func (e *edit) setStatusAndRole(b *Backend, status Status, role Role) {
 	if b.Status != status {

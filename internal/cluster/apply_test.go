@@ -45,14 +45,14 @@ func roundTrip(t fataler, c Command) Command {
 
 func TestEventsAreBounded(t *testing.T) {
 	s, err := Apply(State{}, Command{Kind: KindConfigure, Backends: []Spec{{Name: "a"}}})
-	for i := range 3 * MaxEvents {
+	for i := range 3 * RecentEvents {
 		if err != nil {
 			t.Fatal(err)
 		}
 		s, err = Apply(s, Command{Kind: KindSetStatus, Backend: "a", Status: []Status{StatusUp, StatusDown}[i%2]})
 	}
-	if len(s.Events) != MaxEvents || s.Events[MaxEvents-1].Epoch != s.Epoch {
-		t.Errorf("%d events, the last of epoch %d; want %d, %d", len(s.Events), s.Events[len(s.Events)-1].Epoch, MaxEvents, s.Epoch)
+	if len(s.Events) != RecentEvents || s.Events[RecentEvents-1].Epoch != s.Epoch {
+		t.Errorf("%d events, the last of epoch %d; want %d, %d", len(s.Events), s.Events[len(s.Events)-1].Epoch, RecentEvents, s.Epoch)
 	}
 }
 

@@ -281,12 +281,17 @@ type Command struct {
 	MaxLoss time.Duration `json:"max_loss,omitempty"` // used by KindMaxLoss
 	// The following fields require Release160.
 	Networks []netip.Prefix `json:"networks,omitempty"` // used by KindNetworks
+	Promoted *Promoted      `json:"promoted,omitempty"` // used by KindAdoptPrimary
 }
 
 // For returns the command in the form that s can store. Below Release110, that replaces Cause with its sentence.
+// Below Release160, it omits Promoted.
 func (c Command) For(s *State) Command {
 	if c.Cause != nil {
 		c.Reason, c.Cause = s.stored(c.Cause)
+	}
+	if s.Format < Release160 {
+		c.Promoted = nil
 	}
 	return c
 }
@@ -307,7 +312,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindNetworks, c.Networks != nil, c.Chosen != nil && c.Chosen.Rule.Auto, c.Cause.Is(syncCauses...):
+	case c.Kind >= KindNetworks, c.Networks != nil, c.Promoted != nil, c.Chosen != nil && c.Chosen.Rule.Auto, c.Cause.Is(syncCauses...):
 		return Release160
 	case c.Kind >= KindMaxLoss, c.MaxLoss != 0, c.Marks != nil && c.Marks.Commits != nil, c.Problem == ProblemCommitsKept, c.Problem == ProblemDamaged,
 		c.Cause.Is(cause.OldDataGone):

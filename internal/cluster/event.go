@@ -7,9 +7,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
-// MaxEvents is the maximum length of State.Events.
-const MaxEvents = 100
-
 // Event records one change of the cluster state for operators.
 type Event struct {
 	At      time.Time `json:"at"`
@@ -252,6 +249,20 @@ func (e Event) Text() string {
 		}
 	}
 	return currentWording.eventText(e)
+}
+
+// Internal reports whether the event is a step of pgproxy's own protocols, from which an operator learns nothing. The
+// steps that promote, convert or restart a server are not internal, nor is a step with a reason.
+func (e Event) Internal() bool {
+	switch e.Kind {
+	case EventFormat, EventStandbyNames, EventTimelineKnown:
+		return true
+	case EventFailoverStep, EventSwitchoverStep, EventUpgradeStep:
+		preparing := e.Detail == PhaseDrain.String() || e.Detail == PhaseBarrier.String() || e.Detail == PhaseStop.String() || e.Detail == PhaseDetach.String()
+		return preparing && e.Why() == ""
+	default:
+		return false
+	}
 }
 
 // Why returns the reason of the event for operators, or "" if it has none.

@@ -35,11 +35,29 @@ type Change struct {
 	Outage bool `json:"outage,omitempty"`
 	// Upgrade describes the upgrade that caused the change, if Kind is MajorUpgrade.
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
-	// Unlogged is true if a switchover has emptied unlogged tables. It requires Release140.
+	// Unlogged is true if the change has emptied unlogged tables. It requires Release140, and below Release160 it is set only
+	// by the switchovers that have Operation.Unlogged.
 	Unlogged bool `json:"unlogged,omitempty"`
+
+	// The remaining fields require Release160.
+	Order   *Order `json:"order,omitempty"`
+	InPlace bool   `json:"in_place,omitempty"` // the switchover was a restart of the primary
+	// Protected is true if synchronous replication guarantees that To has every acknowledged commit. Lost then counts
+	// only commits that no client has seen succeed.
+	Protected bool `json:"protected,omitempty"`
+	// LastCommit is Promoted.LastCommit, if later commits may be missing.
+	LastCommit time.Time `json:"last_commit,omitzero"`
 }
 
-// EmptiedUnlogged reports whether the change is a switchover or the rollback of an upgrade that has emptied unlogged tables.
+// Promoted is what the agent of a promoted server contributes to the Change.
+type Promoted struct {
+	// LastCommit is when the last transaction that the server has replayed ended, on the clock of its primary. Every
+	// commit that the server lacks was acknowledged later. It is zero if the server has replayed none since its start.
+	LastCommit time.Time `json:"last_commit,omitzero"`
+	Unlogged   bool      `json:"unlogged,omitempty"` // the server has unlogged relations
+}
+
+// EmptiedUnlogged reports whether the change has emptied unlogged tables.
 func (c Change) EmptiedUnlogged() bool {
 	if c.Upgrade == nil || c.Upgrade.Committed {
 		return c.Unlogged
@@ -130,8 +148,55 @@ func (e *edit) recordChange(before *State, c Command) {
 			change.Unknown, change.UnknownCause = e.stored(&cause.Cause{Code: cause.DiskGivenUp, Backend: change.From})
 		}
 	}
+	if e.Format >= Release160 {
+		change.addAccount(before, c)
+	}
 	e.Interruption = nil
 	e.addChange(change)
+}
+
+// addAccount records who has decided on the change that the command c completes, and what it may have cost.
+func (change *Change) addAccount(before *State, c Command) {
+	o := before.Operation
+	change.InPlace = o.Is(Switchover) && o.InPlace()
+	if c.Kind == KindAdoptPrimary {
+		change.Order = newOrder("adopt", c.Cause, c.Reason)
+	}
+	if change.Order == nil && o.Is(Failover) {
+		change.Order = before.decidingOrder(change.To)
+	}
+	if change.From == change.To {
+		return
+	}
+	undetermined := change.Lost == nil && change.Unknown == "" && change.UnknownCause == nil
+	change.Protected = undetermined && before.guaranteesCommitsTo(change.To)
+	if c.Promoted == nil {
+		return
+	}
+	if change.Lost == nil && !change.Protected {
+		change.LastCommit = c.Promoted.LastCommit.UTC().Round(0)
+	}
+	// An operator's switchover has looked for rows. A DRBD disk keeps them after a clean shutdown.
+	keptOrChecked := o.planned() && (cause.Of(o.Cause, o.Reason).Is(cause.Ordered) || before.Shares(change.From, change.To))
+	change.Unlogged = change.Unlogged || c.Promoted.Unlogged && !keptOrChecked
+}
+
+// guaranteesCommitsTo reports whether the current failover promotes the given standby under rules that leave it every
+// acknowledged commit (S5). An operator lifts those rules by accepting a loss, or by detaching synchronous standbys.
+func (s *State) guaranteesCommitsTo(standby string) bool {
+	old := s.Backend(s.LastPrimary())
+	if s.Guarantee == nil || old == nil || !s.Operation.Promotes(standby) || s.hasAcceptedLossFor(standby) {
+		return false
+	}
+	detached := 0
+	for _, name := range s.Sync.Standbys {
+		if b := s.Backend(name); b == nil || b.Status == StatusDetached {
+			detached++
+		}
+	}
+	enoughCompared := s.Sync.Method != SyncNone && detached < min(s.Sync.Num, len(s.Sync.Standbys))
+	commitsWaited := s.Guarantee.Suspended.IsZero() && !s.weakened(old)
+	return enoughCompared && commitsWaited
 }
 
 // addChange appends an entry to Changes, and drops the oldest entry if the list is full. If outages fill half

@@ -59,7 +59,7 @@ func TestReleasedStates(t *testing.T) {
 			if err1 != nil || err2 != nil || encode(t, kept) != encode(t, restored) {
 				t.Errorf("%s: members that were restarted and that were not differ: %v, %v\n%s\n%s", file, err1, err2, encode(t, kept), encode(t, restored))
 			}
-			if got, want := len(decodeState(t, encode(t, kept)).Events), min(len(s.Events)+1, MaxEvents); got != want {
+			if got, want := len(decodeState(t, encode(t, kept)).Events), min(len(s.Events)+1, RecentEvents); got != want {
 				t.Errorf("%s: %d events of %d are there, with the one of the present level", file, got, want)
 			}
 			s.Format = Format

@@ -91,6 +91,9 @@ func (e *edit) recordOutage(o *Outage, unknown *cause.Cause) {
 	if last.From == last.To && last.Kind == OperationUnknown {
 		last.Reason, last.Cause = e.stored(o.first())
 	}
+	if last.Order == nil && e.Format >= Release160 {
+		last.Order = e.takeoverSince(o.Since)
+	}
 	countedAsLossless := last.From == last.To && last.Lost != nil
 	if countedAsLossless && unknown != nil && e.Format >= Release110 {
 		last.Lost = nil

@@ -60,6 +60,7 @@ type Notice struct {
 	// the two identify the change for every observer of the servers.
 	Timeline uint32 `json:"timeline,omitempty"`
 	SystemID uint64 `json:"system_id,omitempty"`
+	Order    *Order `json:"order,omitempty"` // see Change.Order; requires Release160
 }
 
 // SameProblem reports whether two notices concern the same problem.
@@ -207,7 +208,7 @@ func (e *edit) primaryNotice(before *State, from string) (NoticeKind, Notice) {
 		n.SystemID = e.SystemID
 	}
 	if c := e.LastChange(); c != nil && c.To == e.Primary {
-		if n.Reason, n.Cause = c.Reason, c.Cause; c.NoWrites > 0 {
+		if n.Reason, n.Cause, n.Order = c.Reason, c.Cause, c.Order; c.NoWrites > 0 {
 			n.Since = e.at.Add(-c.NoWrites)
 		}
 	}

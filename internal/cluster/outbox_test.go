@@ -97,7 +97,7 @@ func TestNotices(t *testing.T) {
 	} {
 		apply(c)
 	}
-	for i := range 2 * MaxEvents {
+	for i := range 2 * RecentEvents {
 		apply(Command{Kind: KindPause, Off: i%2 == 1})
 	}
 	var got []string

@@ -304,7 +304,7 @@ func (k ProblemKind) resolvedText() string {
 	case ProblemCommandLine:
 		return "the server's command line no longer overrides its configuration files"
 	case ProblemNotReady:
-		return "the check of each minute no longer reports a defect that would make a failover or a restart fail"
+		return "no known defect would make a failover or a restart fail"
 	case ProblemUnprepared:
 		// The problem also ends if the server that it names can no longer be checked.
 		return "the missing prerequisite for failover is no longer reported"

@@ -31,6 +31,17 @@ var unreleased = []string{
 	"cause.Code = own_sync_names",
 	"cause.Code = replaces_own_sync_names",
 	"cause.Code = auto_sync_unused",
+	"cluster.Change in_place,omitempty bool",
+	"cluster.Change last_commit,omitzero time.Time",
+	"cluster.Change order,omitempty *cluster.Order",
+	"cluster.Change protected,omitempty bool",
+	"cluster.Command promoted,omitempty *cluster.Promoted",
+	"cluster.Notice order,omitempty *cluster.Order",
+	"cluster.Order cause *cause.Cause",
+	"cluster.Order command string",
+	"cluster.Promoted last_commit,omitzero time.Time",
+	"cluster.Promoted unlogged,omitempty bool",
+	"cluster.State events_dropped,omitzero time.Time",
 }
 
 // TestReleasedLevelsAreFrozen compares the fields and values of State and Command with those of the releases. A member

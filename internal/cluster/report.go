@@ -369,6 +369,8 @@ type Local struct {
 	Restarted bool   `json:"restarted,omitempty"`
 	Flushed   bool   `json:"flushed,omitempty"` // the server has written a checkpoint since the operation began
 	Failed    string `json:"failed,omitempty"`  // reason why the agent cannot perform its step of the operation
+	// Promotion has what the history records if this server is promoted.
+	Promotion Promoted `json:"promotion,omitzero"`
 	// Conversion is set once the agent has finished or undone its work in PhaseConvert.
 	Conversion *Conversion `json:"conversion,omitempty"`
 

@@ -110,8 +110,10 @@ type State struct {
 	FailoverOff bool            `json:"failover_off,omitempty"` // an operator has disabled automatic failover
 	Paused      *Pause          `json:"paused,omitempty"`       // non-nil while an operator has paused the primary; immutable
 	Problems    []Problem       `json:"problems,omitempty"`     // current problems, oldest first
-	// Events holds the most recent events, oldest first. There are at most MaxEvents.
+	// Events holds at most MaxEvents events, oldest first. Only the RecentEvents newest ones are sure to have no gap.
 	Events []Event `json:"events,omitempty"`
+	// EventsDropped is the time of the newest event that was dropped. It requires Release160; see EventsMissingUntil.
+	EventsDropped time.Time `json:"events_dropped,omitzero"`
 	// Changes is the history of changes of the primary and of outages, oldest first. It has at most
 	// MaxChanges entries.
 	Changes      []Change      `json:"changes,omitempty"`

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
 // Event is the JSON document that a hook receives. docs/hooks.md describes the fields.
@@ -26,6 +27,7 @@ type Event struct {
 	Problem  string             `json:"problem,omitempty"`
 	Node     string             `json:"node,omitempty"`
 	Member   string             `json:"member,omitempty"`
+	By       string             `json:"by,omitempty"`
 }
 
 // newEvent converts a notice. The result depends only on the arguments, so every member sends the same document.
@@ -45,6 +47,12 @@ func newEvent(clusterName string, n cluster.Notice) Event {
 	case cluster.NoticeFailover, cluster.NoticeSwitchover:
 		e.To = n.Backend
 		e.Text = fmt.Sprintf("%s from %s to %s", n.Kind, n.From, n.Backend)
+		if o := n.Order; o != nil {
+			e.By = o.Cause.Operator
+			e.Text += fmt.Sprintf(" by %s (%s)", e.By, o.Command)
+		} else if c := cause.Of(n.Cause, n.Reason); c.Is(cause.Ordered) {
+			e.By = c.Operator
+		}
 	case cluster.NoticeOutage:
 		e.Text = "no client can write"
 	case cluster.NoticeOutageOver:

@@ -294,8 +294,9 @@ NODE that block WAL replay are listed and terminated.
 With failover.synchronous or a DRBD disk, a lost primary may be the only server that has the
 latest commits. pgproxy then waits for it instead of failing over, as it does if every standby
 may lack more commits than failover.max_loss allows. Use --accept-loss to promote NODE anyway
-and discard those commits. This is also the only way for a streaming standby to replace a
-server on a DRBD disk.
+and discard those commits. They are deleted when the old primary's pgproxy runs again, unless you
+have run "pgproxy detach" for that server. This is also the only way for a streaming standby to
+replace a server on a DRBD disk.
 
 The command prints each step. It returns when the other servers stream from NODE, or at most a
 minute after the promotion. Ctrl-C stops the waiting, but not a switchover that has started. The
@@ -344,7 +345,9 @@ func (c *console) confirmPromotion(ctx context.Context, client *pcp.Client, node
 		if o.HostOff {
 			question = " the primary with the old major version, and discard every commit since the upgrade?"
 		}
-		return c.prompt.confirm(func() string { return changeLines(ctx, client, node) + cleantext.Name("Make "+node+question) })
+		return c.prompt.confirm(func() string {
+			return changeLines(ctx, client, node) + acceptedLossLines(ctx, client, node, o) + cleantext.Name("Make "+node+question)
+		})
 	}
 	pause, err := client.PrepareSwitchoverWith(ctx, node, o, c.printEvent)
 	if err != nil {

@@ -170,3 +170,15 @@ func changeLines(ctx context.Context, client *pcp.Client, node string) (text str
 	}
 	return text
 }
+
+// acceptedLossLines returns the lines that say what promote --accept-loss would delete, and how to keep it.
+func acceptedLossLines(ctx context.Context, client *pcp.Client, node string, o pcp.SwitchoverOptions) (text string) {
+	o.DryRun = true
+	_, _ = client.Switchover(ctx, node, o, func(e pcp.Event) error { // The command itself reports the error.
+		if e.Kind == pcp.KindCommitsEnd {
+			text += cleantext.Name(e.Text) + "\n"
+		}
+		return nil
+	})
+	return text
+}

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -16,15 +15,31 @@ import (
 
 // eventFilter selects the events to show.
 type eventFilter struct {
-	node    string        // server name; empty selects all servers
-	since   time.Duration // maximum age; 0 means no limit
-	last    int           // maximum number of events; 0 means no limit
-	onlyNew bool          // show no past events
+	node     string        // server name; empty selects all servers
+	since    time.Duration // maximum age; 0 means no limit
+	last     int           // maximum number of events; 0 means no limit
+	onlyNew  bool          // show no past events
+	internal bool          // include the events with pcp.Event.Internal
 }
 
-// matches reports whether e satisfies the node and since conditions of the filter.
+// matches reports whether e satisfies the node, since and internal conditions of the filter.
 func (f eventFilter) matches(e pcp.Event, now time.Time) bool {
-	return (f.node == "" || e.Backend == f.node) && (f.since == 0 || now.Sub(e.At) <= f.since)
+	return (f.node == "" || e.Backend == f.node) && f.covers(e.At, now) && (f.internal || !e.Internal)
+}
+
+func (f eventFilter) covers(at, now time.Time) bool { return f.since == 0 || now.Sub(at) <= f.since }
+
+// gap returns a note if events that the filter would have chosen may have been dropped from all, and otherwise "".
+func (f eventFilter) gap(all []pcp.Event, now time.Time) string {
+	if len(all) == 0 || all[0].MissingUntil.IsZero() || f.onlyNew {
+		return ""
+	}
+	until, chosen := all[0].MissingUntil, f.apply(all, now)
+	hasEnough := f.last > 0 && len(chosen) == f.last && chosen[0].At.After(until)
+	if hasEnough || !f.covers(until, now) {
+		return ""
+	}
+	return "the list is cut off: some events up to " + timestamp(until) + " were dropped; the members' logs have them"
 }
 
 func (f eventFilter) apply(all []pcp.Event, now time.Time) []pcp.Event {
@@ -63,12 +78,14 @@ func (c *console) eventsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "events [NODE | test]",
 		Short: "Show recent cluster events, oldest first",
-		Long: `Show the last 100 events of the cluster, such as failovers, status changes and operator
-commands, each with its reason. With NODE, show only the events of that server. All members have
-the same list.
+		Long: `Show the events of the cluster, such as failovers, status changes and operator commands, each
+with its reason. With NODE, show only the events of that server. All members have the same list.
 
-With -o json, each event has the fields kind, node, reason and by (the operator who caused it),
-where they apply.
+The cluster keeps 2,000 events. It first drops those that are older than 30 days, and then the
+oldest of those that repeat most often. A note on standard error says if the list is cut off.
+
+With -o json, the list also has the internal steps of pgproxy. Each event has the fields kind, node,
+reason and by (the operator who caused it), where they apply.
 
 "pgproxy events test" makes one member deliver a test event to each entry of its on_event, from
 inside the service and without retries. The exit status is 1 if a delivery fails. If a server is
@@ -96,7 +113,7 @@ named test, that command shows the server's events; use --test instead.`,
 					return client.TestHooks(ctx)
 				})(cmd, nil)
 			}
-			if follow {
+			if f.internal = c.json(); follow {
 				f.onlyNew = f.last == 0 && cmd.Flags().Changed("last")
 				return c.followEvents(cmd.Context(), f)
 			}
@@ -105,12 +122,13 @@ named test, that command shows the server's events; use --test instead.`,
 					return err
 				}
 			}
-			return queryClusters(cmd.Context(), c, func(client *pcp.Client, ctx context.Context) ([]pcp.Event, error) {
+			return queryRecord(cmd.Context(), c, func(client *pcp.Client, ctx context.Context) ([]pcp.Event, string, error) {
 				all, err := client.Events(ctx)
 				if unknown := f.checkNode(ctx, client, all); unknown != nil {
-					return nil, unknown
+					return nil, "", unknown
 				}
-				return f.apply(all, time.Now()), err
+				now := time.Now()
+				return f.apply(all, now), f.gap(all, now), err
 			}, eventLines)
 		},
 	}
@@ -119,6 +137,25 @@ named test, that command shows the server's events; use --test instead.`,
 	cmd.Flags().IntVarP(&f.last, "last", "n", 0, "show at most this many of the newest events; with --follow, new events come after them, and 0 shows only new ones")
 	cmd.Flags().BoolVar(&test, "test", false, "deliver a test event to the hooks instead of showing events")
 	return cmd
+}
+
+// queryRecord is like queryClusters for a list that may be cut off. It prints the notes that query returns after the lists,
+// where a terminal still shows them.
+func queryRecord[T any](ctx context.Context, c *console, query func(*pcp.Client, context.Context) ([]T, string, error), show func([]T, view) string) error {
+	var notes []string
+	err := queryClusters(ctx, c, func(client *pcp.Client, ctx context.Context) ([]T, error) {
+		list, note, err := query(client, ctx)
+		if note != "" && c.cluster != "" {
+			notes = append(notes, "cluster "+c.cluster+": "+note)
+		} else if note != "" {
+			notes = append(notes, note)
+		}
+		return list, err
+	}, show)
+	for _, note := range notes {
+		c.note(note)
+	}
+	return err
 }
 
 // hasNode reports whether the cluster is known to have a server with the given name.
@@ -137,6 +174,12 @@ func (c *console) followEvents(ctx context.Context, f eventFilter) error {
 		if err := f.checkNode(ctx, client, past); err != nil {
 			return err
 		}
+		noteGap := func(list ...pcp.Event) {
+			if note := f.gap(list, began); note != "" {
+				c.note(note)
+			}
+		}
+		noteGap(past...)
 		show := func(e pcp.Event) error {
 			if c.json() {
 				return c.printJSON(e, "")
@@ -149,6 +192,9 @@ func (c *console) followEvents(ctx context.Context, f eventFilter) error {
 			}
 		}
 		return client.FollowEvents(ctx, func(e pcp.Event) error {
+			if len(past) == 0 {
+				noteGap(e)
+			}
 			// The stream begins with the past events again.
 			if len(past) > 0 && e.Epoch <= past[len(past)-1].Epoch || !f.matches(e, began) {
 				return nil
@@ -173,83 +219,4 @@ func eventLines(events []pcp.Event, _ view) string {
 		text += eventLine(e)
 	}
 	return text
-}
-
-func (c *console) historyCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:   "history",
-		Short: "Show past failovers, switchovers and outages",
-		Long: `Show the last 50 changes of primary and outages, oldest first. Use it to see how long writes
-were unavailable and whether commits were lost. A row with the same server in FROM and TO is an
-outage after which that server remained the primary, or a restart by "pgproxy restart".
-
-Columns:
-  WHEN       time at which writes were possible again
-  TL         timeline of the new primary
-  NO WRITES  duration of the outage, from the old primary's first missed response or from the
-             operator's command until the new primary accepted writes
-  LOST       committed transactions that the new primary did not receive, and the amount
-             of WAL that was discarded; "unlogged" if a switchover or the rollback of an
-             upgrade has kept every commit, but emptied unlogged tables
-
-The loss is usually unknown until the old primary is back. A line below the table then gives the
-reason.`,
-		Args: exactArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return queryClusters(cmd.Context(), c, (*pcp.Client).History, historyTable)
-		},
-	}
-}
-
-// changeReason returns a short description of the cause of a history entry.
-func changeReason(c pcp.Change) string {
-	switch {
-	case c.Kind == "upgrade":
-		return c.Kind + " " + pcp.Brief(c.Reason)
-	case c.By != "" && c.Kind != "unknown":
-		return c.Kind + " by " + c.By
-	case c.Reason != "" && c.Kind == "unknown": // another tool or a restore has changed the primary
-		return pcp.Brief(c.Reason)
-	case c.Reason != "":
-		return c.Kind + ": " + pcp.Brief(c.Reason)
-	}
-	return "detected as the primary"
-}
-
-func historyTable(changes []pcp.Change, v view) string {
-	columns := []column{
-		{name: "WHEN"},
-		{name: "FROM", minWidth: 6},
-		{name: "TO", minWidth: 6},
-		{name: "TL", alignRight: true, dropOrder: 1},
-		{name: "NO WRITES", alignRight: true},
-		{name: "LOST", alignRight: true},
-		{name: "WHY", minWidth: 30, cutAtEnd: true},
-	}
-	rows, notes := make([][]string, len(changes)), ""
-	for i, c := range changes {
-		lost, pause := "unknown", "unknown"
-		if c.From != "" && c.Unknown != "" {
-			notes += fmt.Sprintf("data loss for the change at %s is unknown: %s\n", timestamp(c.At), cleantext.Name(c.Unknown))
-		}
-		if c.EmptiedUnlogged {
-			notes += fmt.Sprintf("the change at %s has emptied all unlogged tables\n", timestamp(c.At))
-		}
-		if l := c.Lost; l != nil && l.Transactions == 0 && c.EmptiedUnlogged {
-			lost = "unlogged"
-		} else if l != nil && l.Transactions == 0 {
-			lost = "nothing"
-		} else if l != nil {
-			lost = fmt.Sprintf("%d (%s)", l.Transactions, size(l.Bytes))
-		}
-		// Otherwise pgproxy did not observe when writes stopped.
-		if c.From != "" && (c.Kind != "unknown" || c.NoWrites > 0) {
-			pause = seconds(c.NoWrites)
-		}
-		rows[i] = []string{timestamp(c.At), cmp.Or(c.From, "none"), c.To, decimal(c.Timeline), pause, lost, changeReason(c)}
-	}
-	if notes != "" {
-		notes = "\n" + notes
-	}
-	return v.table(columns, rows) + notes
 }

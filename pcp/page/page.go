@@ -89,12 +89,14 @@ type pageState struct {
 	// that need no action.
 	Problems []cli.Problem `json:"problems"`
 	Notes    []cli.Problem `json:"notes"`
-	Advice   string        `json:"advice"`  // the line "What to do" of `pgproxy status`, or empty
-	Events   []pcp.Event   `json:"events"`  // newest first
-	Changes  []pcp.Change  `json:"changes"` // history of primaries and outages, newest first
-	Slots    []pcp.Slot    `json:"slots,omitempty"`
-	Load     Load          `json:"load"`
-	Token    bool          `json:"token"` // true if an operator token is configured, which unlocks more detail
+	Advice   string        `json:"advice"` // the line "What to do" of `pgproxy status`, or empty
+	// Silent is true if the primary has not responded to this member's last probe or write, even if that is still tolerated.
+	Silent  bool         `json:"silent"`
+	Events  []pcp.Event  `json:"events"`  // newest first
+	Changes []pcp.Change `json:"changes"` // history of primaries and outages, newest first
+	Slots   []pcp.Slot   `json:"slots,omitempty"`
+	Load    Load         `json:"load"`
+	Token   bool         `json:"token"` // true if an operator token is configured, which unlocks more detail
 }
 
 // New returns a status page. It does not open a listener; see Handle.
@@ -165,6 +167,7 @@ func (p *Page) watch(ctx context.Context) {
 func (p *Page) read(ctx context.Context, from *pcp.Deps) pageState {
 	diagnosed := from.Status(ctx)
 	status, events, changes := cli.NewStatus(diagnosed), from.Events(), diagnosed.History
+	events = slices.DeleteFunc(events, func(e pcp.Event) bool { return e.Internal })
 	events = events[max(0, len(events)-shownEvents):]
 	slices.Reverse(events)
 	slices.Reverse(changes)
@@ -176,6 +179,8 @@ func (p *Page) read(ctx context.Context, from *pcp.Deps) pageState {
 	}
 	s.Problems, s.Notes = status.Problems()
 	s.Advice = status.Advice()
+	unreached := slices.ContainsFunc(status.Nodes, func(n pcp.Node) bool { return n.Role == "primary" && n.Status != "up" })
+	s.Silent = unreached || from.Outcome != nil && from.Outcome().Failing() != nil
 	return s
 }
 

@@ -93,6 +93,13 @@ const stopped = () => !!(state.status.watchdog.outage || state.status.watchdog.p
 // These kinds of problems explain why clients cannot write, so they are listed first during an outage.
 const STOPS = ['restore', 'not_replaced', 'paused', 'writes_fail', 'no_primary', 'commits_wait', 'operation_late'];
 
+// describeLoss completes a sentence about a change of the primary.
+function describeLoss(c) {
+  if (c.lost?.transactions) return `${c.lost.transactions} transactions were lost.`;
+  if (c.lost) return `no ${c.protected ? 'acknowledged ' : ''}commits were lost${c.emptied_unlogged ? ', but the unlogged tables were emptied' : ''}.`;
+  return c.missing_after ? `commits after ${when(seconds(c.missing_after))} may be missing.` : `any data loss is unknown until ${c.from} is back.`;
+}
+
 // verdict returns the content of the summary banner. It checks the conditions in order of priority and uses the first match.
 function verdict() {
   const {status, member} = state, operation = status.watchdog.operation, cut = status.cut_off;
@@ -130,34 +137,40 @@ function verdict() {
   const stops = stopped(), rank = p => stops && STOPS.includes(p.kind) ? STOPS.indexOf(p.kind) : STOPS.length;
   // A command in the advice needs the cluster's name, which only the page's address has.
   const advice = state.advice && sentence(cluster ? state.advice.replace(/run pgproxy .*/, `$& --cluster ${cluster}`) : state.advice);
+  const advised = /run (pgproxy .*)/.exec(state.advice)?.[1];
+  const waits = state.problems.some(p => p.kind === 'operation_late') || status.watchdog.problems?.some(p => p.kind === 'not_replaced');
   const [first, ...more] = [...state.problems, ...state.notes.filter(p => p.kind === 'paused')].sort((a, b) => rank(a) - rank(b));
-  if (operation && !status.watchdog.outage && !state.problems.some(p => p.kind === 'operation_late')) {
+  if (operation && !status.watchdog.outage && !waits) {
     const {from, to, kind, by} = operation, lost = kind === 'failover';
     return {tone: operation.step === 'checkpoint' && !stops ? 'warn' : 'bad', sign: 'warn', since: seconds(operation.since), more: state.problems,
       head: lost ? `The primary ${from} is lost${to ? `; failing over to ${to}` : ''}.` : from === to ? `Restarting the primary ${from}.` : `Switching over from ${from} to ${to || 'a standby'}.`,
       text: (by ? `Requested by ${by}. ` : '') + 'Writes are queued and will resume automatically.', act: 'No action is needed unless this takes over a minute.',
       steps: [lost ? 'detect' : 'prepare', 'isolate old primary', 'promote', 'done'], step: STEPS[operation.step] ?? 0};
   }
+  if (state.silent && !stops) {
+    return {tone: 'warn', sign: 'warn', head: `${member} cannot use the primary ${primary().name} right now.`, more: state.problems,
+      text: 'Writes through this member wait. pgproxy acts if that lasts.', act: ''};
+  }
   if (first) {
     const [, text, command] = /^(.*?)(?:: (pgproxy(?:-pcp)? .*))?$/.exec(first.text), details = text.slice(first.fact.length + 2);
     return {tone: stops ? 'bad' : 'warn', sign: first.kind === 'paused' ? 'pause' : stops ? 'bad' : 'warn', since: first.since && seconds(first.since),
-      head: first.fact.startsWith(first.node + ':') ? first.fact + '.' : sentence(first.fact), more, command,
-      text: (!stops ? 'Reads and writes continue. ' : ['paused', 'writes_fail'].includes(first.kind) ? '' : 'Clients cannot write. ') +
+      head: first.fact.startsWith(first.node + ':') ? first.fact + '.' : sentence(first.fact), more, command: advised || !advice && command, urgent: !!advice,
+      text: (!stops ? 'No outage is known. ' : ['paused', 'writes_fail'].includes(first.kind) ? '' : 'Clients cannot write. ') +
         (details && sentence('details: ' + details)), act: advice};
   }
-  if (stops) return {tone: 'bad', sign: 'bad', head: 'Clients cannot write.', more: state.notes, text: 'The primary is down.', act: advice};
+  if (stops) return {tone: 'bad', sign: 'bad', head: 'Clients cannot write.', more: state.notes, text: 'The primary is down.', act: advice, command: advised, urgent: !!advice};
   const p = primary(), change = state.changes[0];
   const cost = change && change.from && now() - seconds(change.at) < 36000 &&
     (change.kind === 'outage' ? `Writes were unavailable for ${change.no_writes_seconds.toFixed(1)} s until ${when(seconds(change.at))}: ${change.reason}.` :
     (change.to !== change.from ? `${change.to} took over from ${change.from}` : `${change.to} resumed as the primary`) +
     ` at ${when(seconds(change.at))}. Writes were unavailable for ${change.no_writes_seconds.toFixed(1)} s, and ` +
-    (change.lost ? change.lost.transactions ? `${change.lost.transactions} transactions were lost.` : `no commits were lost${change.emptied_unlogged ? ', but the unlogged tables were emptied' : ''}.` : `any data loss is unknown until ${change.from} is back.`));
+    describeLoss(change));
   const calm = state.notes.length ? 'Read the notes below.' : 'No action is needed.';
   const task = status.nodes.find(n => status.tasks[n.name]);
   if (task) {
     const percent = /(\d+)%/.exec(status.tasks[task.name]);
     return {tone: 'info', sign: 'info', since: seconds(task.since), head: `${task.name} is rejoining: ${status.tasks[task.name]}.`, more: state.notes,
-      progress: percent && percent[1] / 100, text: cost || 'Reads and writes continue without this server.', act: calm};
+      progress: percent && percent[1] / 100, text: cost || 'This server gets no queries until then.', act: calm};
   }
   const needed = state.notes.some(p => p.kind === 'host_needed');
   return {tone: 'ok', sign: 'ok', since: Math.max(...status.nodes.map(n => seconds(n.since))), head: 'The cluster is healthy.', more: state.notes,
@@ -173,8 +186,9 @@ function drawTop() {
   for (const [name, suffix] of [['--tone', ''], ['--tone-bg', '-bg'], ['--tone-ln', '-ln']]) style.setProperty(name, `var(--${v.tone}${suffix})`);
   document.body.classList.toggle('old', old || !!state.status.cut_off);
   $('#sign').setAttribute('href', '#' + v.sign);
-  put($('#sentence'), ['strong', v.head], v.text, ' ', ['em', v.act]);
-  const outlook = !old && !state.status.cut_off && state.status.failover_check;
+  // In an outage, the advice precedes the details, which can fill the screen of a phone.
+  put($('#sentence'), ['strong', v.head], ...(v.urgent ? [['em', v.act], ' ', v.text] : [v.text, ' ', ['em', v.act]]));
+  const outlook = !old && !state.status.cut_off && primary()?.status === 'up' && state.status.failover_check;
   put($('#outlook'), outlook && outlook.text + (outlook.checked ? ` (${basisOf(outlook)}).` : '.'));
   put($('#more'), ...(v.more || []).map(p => ['li', p.text]));
   put($('#steps'), ...(v.steps || []).map((s, i) => ['li' + (i < v.step ? '.done' : ''), i === v.step && {'aria-current': 'step'},
@@ -467,8 +481,8 @@ function drawEvents() {
     return [[when(seconds(e.at))], [e.node || '–'], [['span', reason ? e.text.slice(0, -reason.length - 2) : e.text], reason && ['small', reason]]];
   }), ['No events yet.']);
   table($('#changes table'), [['Since', ''], ['Primary', '.w'], ['No writes for', '.r'], ['Lost', '.r']], state.changes.map(c => [
-    [when(seconds(c.at))], [['b', c.to], ['small', c.from ? c.kind + (c.reason ? ': ' + c.reason : '') : 'detected as the primary']], [c.from ? c.no_writes_seconds.toFixed(1) + ' s' : '–'],
-    !c.from ? ['–'] : !c.lost ? ['unknown'] : c.lost.transactions ? [['span', c.lost.transactions + ' tx'], ['small', size(c.lost.bytes)]] : ['nothing'],
+    [when(seconds(c.at))], [['b', c.to], ['small', c.from ? (c.restart ? 'restart' : c.kind) + (c.command ? ` (${c.command} by ${c.by})` : '') + (c.reason ? ': ' + c.reason : '') : 'detected as the primary']], [c.from ? c.no_writes_seconds.toFixed(1) + ' s' : '–'],
+    !c.from ? ['–'] : !c.lost ? [['span', 'unknown'], c.missing_after && ['small', 'after ' + when(seconds(c.missing_after))]] : c.lost.transactions ? [['span', c.lost.transactions + ' tx'], ['small', size(c.lost.bytes)]] : [c.emptied_unlogged ? 'unlogged' : 'nothing'],
   ]), ['The primary has not changed yet.']);
   $('#sites').hidden = !state.status.sites;
   table($('#sites table'), [['Site', ''], ['Members', ''], ['Its loss would cost', '.w']], (state.status.sites || []).map(s => [

@@ -276,3 +276,25 @@ func TestSessionsEnded(t *testing.T) {
 		t.Errorf("the page gets %s", text)
 	}
 }
+
+// TestSilentPrimary checks that the page learns of a silence before the cluster state records anything.
+func TestSilentPrimary(t *testing.T) {
+	f := newFixture(t)
+	unanswered := map[string]cluster.Observation{"h1": {Address: "10.77.0.11:5432", At: time.Now()}}
+	for name, c := range map[string]struct {
+		probes map[string]cluster.Observation
+		writes *cluster.Outcome
+		want   bool
+	}{
+		"it responds":   {nil, &cluster.Outcome{}, false},
+		"a probe fails": {unanswered, &cluster.Outcome{}, true},
+		"a write hangs": {nil, &cluster.Outcome{Failure: &cluster.Failure{Step: cluster.StepCommit, Hangs: true}}, true},
+		"a write hung":  {nil, &cluster.Outcome{Failure: &cluster.Failure{Step: cluster.StepCommit, Ended: time.Second}}, false},
+	} {
+		deps := f.page.deps.Operator
+		deps.Observations, deps.Outcome = func() map[string]cluster.Observation { return c.probes }, func() *cluster.Outcome { return c.writes }
+		if got := f.page.read(t.Context(), new(deps.Public())).Silent; got != c.want {
+			t.Errorf("%s: silent is %t, want %t", name, got, c.want)
+		}
+	}
+}

@@ -30,6 +30,8 @@ type lossTest struct {
 	configTest
 	h1, h2 *rig.Host
 	writer *ledger.TestWriter
+
+	firstLost time.Time // when the first lost row was acknowledged; finish sets it
 }
 
 // startLossTest starts the cluster and a writer. The cluster has a witness unless it has fence devices.
@@ -149,6 +151,7 @@ func (t *lossTest) finish() time.Duration {
 	if len(lost) == 0 {
 		return 0
 	}
+	t.firstLost = lost[0].Done
 	return lost[len(lost)-1].Sent.Sub(lost[0].Done)
 }
 
@@ -189,11 +192,38 @@ func TestMaxLossWaitsForOperator(tt *testing.T) {
 	if out, err := t.h2.PCP(t.Context(), "promote", "h2", "--yes"); err == nil || !strings.Contains(out+err.Error(), acceptAdvice) {
 		t.Fatalf("promote gives %q and %v, want a refusal that names %s", out, err, acceptAdvice)
 	}
-	t.run(t.h2, strings.TrimPrefix(acceptAdvice, "pgproxy ")+" --yes", true)
+	t.await(t.h2, "status", "What to do: bring h1 back, or give up the commits that h2 lacks: run "+acceptAdvice)
+	t.run(t.h2, strings.TrimPrefix(acceptAdvice, "pgproxy ")+" --yes", true, "To keep them, run pgproxy detach h1")
 	t.awaitWriteOn(t.h2)
+	t.run(t.h2, "history", true, "(promote --accept-loss)", "may have lost the commits after")
+	t.run(t.h2, "detach h1", true)
 	t.must(t.h1.SwitchOn())
+	t.await(t.h1, "nodes", "detached")
+	t.throughout(lossStartWait, t.staysStopped)
+	t.run(t.h2, "attach h1", true)
 	t.awaitStreaming(t.h1)
 	t.finishBeyondLimit()
+	t.checkMissingAfter()
+}
+
+// staysStopped returns an error if the server of h1 runs, as it would after a rewind.
+func (t *lossTest) staysStopped() error {
+	if t.h1.ServerRuns() {
+		return errors.New("the server of h1 runs, want it to stay stopped")
+	}
+	return nil
+}
+
+// checkMissingAfter compares the time in the history with the first lost row. The writer must have finished.
+func (t *lossTest) checkMissingAfter() {
+	t.Helper()
+	var history []pcp.Change
+	t.must(json.Unmarshal([]byte(t.run(t.h2, "history -o json", true)), &history))
+	i := slices.IndexFunc(history, func(c pcp.Change) bool { return c.To == "h2" })
+	if i < 0 || history[i].MissingAfter.IsZero() || !history[i].MissingAfter.Before(t.firstLost) {
+		t.Errorf("the history is %+v, want a failover that has lost commits after a time before %v", history, t.firstLost)
+	}
+	t.Logf("the first lost row is of %v:\n%s", t.firstLost, t.run(t.h2, "history", true)+t.run(t.h2, "events", true))
 }
 
 // failOverWithoutLimit lifts the limit, and loses the primary's host while h2 lacks more than that.
@@ -221,12 +251,7 @@ func TestMaxLossKeepsCommits(tt *testing.T) {
 	t.must(t.h1.SwitchOn())
 	t.awaitAdvice("commits_kept", "pgproxy recover")
 	t.await(t.h2, "nodes", "quarantine")
-	t.throughout(lossStartWait, func() error {
-		if t.h1.ServerRuns() {
-			return errors.New("the server of h1 runs, want it to stay stopped")
-		}
-		return nil
-	})
+	t.throughout(lossStartWait, t.staysStopped)
 	t.run(t.h2, "recover h1 --yes", true)
 	t.awaitStreaming(t.h1)
 	t.finishBeyondLimit()

@@ -86,7 +86,7 @@ func TestUpgradeBecomesProtected(t *testing.T) {
 		w.AwaitWrite(time.Now()) // The stop may cause an election, which is not in question.
 		began = time.Now()
 	})
-	c.await(h1, "events", "only the unique names can confirm commits")
+	c.await(h1, "events -o json", "only the unique names can confirm commits")
 	c.await(h1, "status", "would lose no commit")
 	w.AwaitWrite(time.Now())
 	a, err := w.Account(ctx, h1.QueryApp, began)
@@ -182,8 +182,8 @@ func TestUpgradeByStopAndStart(t *testing.T) {
 		t.Errorf("the history %v lacks the switchover", before)
 	}
 	c.run(h3, "config show", true, "17MB")
-	c.run(h3, "events", true, "format 13")
-	c.await(h3, "events", "format 14")
+	c.run(h3, "events -o json", true, "format 13")
+	c.await(h3, "events -o json", "format 14")
 	failOver(ctx, t, in, w)
 	c.expect("work_mem", "17MB")
 	w.Finish(0)

@@ -195,6 +195,7 @@ func Report(v View) cluster.Local {
 		Backend: v.Backend, Server: s.State, Clean: s.Clean, WasPrimary: s.State == cluster.ServerStopped && s.WasPrimary && !s.Backup,
 		SystemID: s.SystemID, Timeline: s.Timeline, End: s.End, History: s.History, Marker: v.Files.Marker, DiskSlow: s.DiskSlow,
 		Delayed: s.Delayed, Fenced: v.Files.Fenced, NoHotStandby: s.NoHotStandby, Restores: s.Restores, Restart: v.Restart, WAL: s.WAL,
+		Promotion:  s.Promotion,
 		OldVersion: v.Files.Upgrade.Kept, Replayed: s.Replayed, WALLimit: s.WALLimit, Untried: v.untried(),
 	}
 	if v.State == nil {

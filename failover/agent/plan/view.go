@@ -68,6 +68,9 @@ type Server struct {
 
 	DiskSlow bool
 	Delayed  bool // true if recovery_min_apply_delay is set
+
+	Promotion cluster.Promoted // see cluster.Local.Promotion
+
 }
 
 // Elsewhere is the value of Server.Follows for a standby whose replication settings were not written by this

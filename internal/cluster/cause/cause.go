@@ -89,6 +89,18 @@ func (c *Cause) WithoutErrors() *Cause {
 	return &short
 }
 
+// TextSize returns the number of bytes in the fields that may contain anything, including those of the wrapped causes.
+func (c *Cause) TextSize() int {
+	if c == nil {
+		return 0
+	}
+	size := len(c.Error) + len(c.Quote) + c.Inner.TextSize() + c.Next.TextSize()
+	for _, text := range c.Errors {
+		size += len(text)
+	}
+	return size
+}
+
 // String returns the text for operators, or "" if c is nil.
 func (c *Cause) String() string { return c.render(Wording, sentences) }
 

@@ -17,7 +17,7 @@ func State(s *cluster.State, details DetailRule) *cluster.State {
 		Epoch: s.Epoch, Format: s.Format, Primary: s.Primary, Former: s.Former, Timeline: s.Timeline, FailoverOff: s.FailoverOff,
 		StrictSuspended: s.StrictSuspended, Upgrade: upgrade(s.Upgrade),
 		Disk:      s.Disk, // it contains no text except backend names
-		Tolerance: s.Tolerance, MaxLoss: s.MaxLoss, Silences: s.Silences, Restore: s.Restore,
+		Tolerance: s.Tolerance, MaxLoss: s.MaxLoss, Silences: s.Silences, Restore: s.Restore, EventsDropped: s.EventsDropped,
 		Sites: s.Sites, Sync: cluster.Sync{Num: s.Sync.Num, Standbys: s.Sync.Standbys},
 		Backends: mapSlice(s.Backends, backend), Addresses: mapSlice(s.Addresses, address),
 		Problems: mapSlice(s.Problems, details.problem), Events: mapSlice(s.Events, details.event), Changes: mapSlice(s.Changes, change),
@@ -96,8 +96,15 @@ func change(c cluster.Change) cluster.Change {
 	return cluster.Change{
 		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: c.Kind, NoWrites: c.NoWrites, Lost: c.Lost, Outage: c.Outage,
 		Reason: Text(c.Reason), Cause: Cause(c.Cause), Unknown: Text(c.Unknown), UnknownCause: Cause(c.UnknownCause),
-		Upgrade: upgrade(c.Upgrade), Unlogged: c.Unlogged,
+		Upgrade: upgrade(c.Upgrade), Unlogged: c.Unlogged, Order: order(c.Order), InPlace: c.InPlace, Protected: c.Protected, LastCommit: c.LastCommit,
 	}
+}
+
+func order(o *cluster.Order) *cluster.Order {
+	if o == nil {
+		return nil
+	}
+	return &cluster.Order{Command: o.Command, Cause: Cause(o.Cause)}
 }
 
 // upgrade hides the reason for a rollback, which may quote the schema.

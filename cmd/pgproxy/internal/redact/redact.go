@@ -1,4 +1,4 @@
-// Package redact reduces a pgproxy log to the parts that a bug report may have. It works on text, so that it also covers
+// Package redact reduces a pgproxy log or a server log to the parts that a bug report may have. It works on text, so that it also covers
 // the journal and the members of earlier releases.
 //
 // The package does not search for secrets. It copies only what it recognizes, so an omission hides too much, never too little.

@@ -1,12 +1,17 @@
 package local
 
 import (
+	"cmp"
+	"maps"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/host/run"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // logFile returns the path of the server log. It prefers agent.log_file, and then the log file of the Debian
@@ -22,6 +27,37 @@ func (s *Server) logFile() string {
 		return log
 	}
 	return s.StateFile("postgresql.log")
+}
+
+// maxLogFiles limits the result of LogFiles.
+const maxLogFiles = 8
+
+// LogFiles returns the newest files of the server log, newest first. They include the file that logrotate has last put
+// aside, and those of logging_collector.
+func (s *Server) LogFiles() []string {
+	paths := []string{s.logFile(), s.logFile() + ".1"}
+	if settings, _ := s.FileSettings(); pgconf.IsOn(settings["logging_collector"]) { // After an error, the result has what could be read.
+		dir := cmp.Or(settings["log_directory"], "log")
+		if !filepath.IsAbs(dir) {
+			dir = filepath.Join(s.DataDir(), dir)
+		}
+		// The directory may be shared with other programs.
+		prefix, _, _ := strings.Cut(cmp.Or(settings["log_filename"], "postgresql-"), "%")
+		entries, _ := os.ReadDir(dir) // The files are then missing from the result.
+		for _, e := range entries {
+			if strings.HasPrefix(e.Name(), strings.TrimSuffix(prefix, ".log")) {
+				paths = append(paths, filepath.Join(dir, e.Name()))
+			}
+		}
+	}
+	modified := make(map[string]time.Time)
+	for _, path := range paths {
+		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() && info.Size() > 0 {
+			modified[path] = info.ModTime()
+		}
+	}
+	paths = slices.SortedFunc(maps.Keys(modified), func(x, y string) int { return modified[y].Compare(modified[x]) })
+	return paths[:min(len(paths), maxLogFiles)]
 }
 
 // fatalMessagesSince returns the last three fatal messages that were written to the server log after the
