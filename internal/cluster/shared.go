@@ -166,11 +166,13 @@ type SharedStatus struct {
 	Rejected []Rejection `json:"rejected,omitempty"`
 }
 
-// Rejection names shared settings that an agent has undone on its server. It has neither their values nor the
-// server's error, because both may contain a secret.
+// Rejection names shared settings that an agent has undone on its server. It does not have their values,
+// which may contain a secret. Only operators may see Error and Lacks.
 type Rejection struct {
 	Settings []string      `json:"settings"`
 	Step     RejectionStep `json:"step"`
+	Error    string        `json:"error,omitempty"` // the server's error, without the secret parts of the values
+	Lacks    string        `json:"lacks,omitempty"` // describes the programs, libraries or files that the values name and the host lacks
 }
 
 // RejectionStep is the step that has failed with a shared value.
@@ -186,7 +188,7 @@ const (
 // String describes the rejection for operators.
 func (r Rejection) String() string { return r.describe("the shared value") }
 
-// Explain is like String, but also considers the cluster state. The rejected value is the host's own if the settings
+// Explain is like String, but adds the error and considers the cluster state. The rejected value is the host's own if the settings
 // are no longer shared, and logical slots keep a server from starting with a lower wal_level.
 func (r Rejection) Explain(s *State) string {
 	_, values := s.Shared.Current()
@@ -198,6 +200,12 @@ func (r Rejection) Explain(s *State) string {
 	lowersWALLevel := slices.Contains(r.Settings, "wal_level") && !strings.EqualFold(values[PostgresPrefix+"wal_level"], "logical")
 	if len(slots) > 0 && r.Step == RejectedStart && lowersWALLevel {
 		text += " (wal_level must be logical for the slots: " + shortList(slots) + ")"
+	}
+	if r.Lacks != "" {
+		text += ", and its host lacks " + r.Lacks
+	}
+	if r.Error != "" {
+		text += " (" + r.Error + ")"
 	}
 	return text
 }

@@ -64,7 +64,7 @@ func TestChangedKeys(t *testing.T) {
 
 func TestSlotsExplainOnlyAFailedStart(t *testing.T) {
 	s := &State{Logical: &Logical{Slots: []LogicalSlot{{Name: "cdc"}}}}
-	for _, r := range []Rejection{{[]string{"wal_level"}, RejectedValue}, {[]string{"shared_buffers"}, RejectedStart}} {
+	for _, r := range []Rejection{{Settings: []string{"wal_level"}, Step: RejectedValue}, {Settings: []string{"shared_buffers"}, Step: RejectedStart}} {
 		if got := r.Explain(s); strings.Contains(got, "cdc") {
 			t.Errorf("Explain() = %q, want no mention of the slots", got)
 		}

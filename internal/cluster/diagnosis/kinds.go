@@ -399,9 +399,9 @@ var Kinds = []Kind{
 	},
 	{
 		Name:    "setting_rejected",
-		Text:    "its agent has undone a setting, because %s; see the pgproxy log on that host, and run pgproxy config set or unset",
+		Text:    "its agent has undone a setting, because %s; repair that host, or run pgproxy config set or unset",
 		Meaning: "A [shared setting](shared-configuration.md#values-that-a-server-rejects) has kept the server from starting or from accepting logins, so it runs with the previous value.",
-		Remedy:  "Read the error in that host's pgproxy log. Correct or remove the value, or repair the host and set the value again.",
+		Remedy:  "Install what the message names as missing, and the problem ends by itself. Otherwise correct or remove the value, or repair the host and set the value again.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend has rejected a shared setting"},
 	},
 	{

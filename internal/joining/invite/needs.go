@@ -1,5 +1,7 @@
 package invite
 
+import "github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+
 // Needs describes what a host must provide to join, so that it can check that before it claims a token.
 type Needs struct {
 	// The servers' HBA rules must admit these logins from the host.
@@ -17,6 +19,8 @@ type Needs struct {
 	Feedback    bool              `json:"feedback,omitempty"`    // hot_standby_feedback is on
 	// Extensions has the names of the control file and the libraries of each installed extension.
 	Extensions map[string][]string `json:"extensions,omitempty"`
+	// Shared has the programs and libraries that the shared settings name.
+	Shared []pgconf.Need `json:"shared,omitempty"`
 	// Collations has the collations that are in use and have a version.
 	Collations []Collation `json:"collations,omitempty"`
 }

@@ -4,12 +4,15 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/joining/invite"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
 )
 
 // needsQuery returns the fields of invite.Needs that describe a server, as JSON. It leaves out what the role may
@@ -37,6 +40,7 @@ func (m *member) offerNeeds(ctx context.Context, h invite.Host, p *invite.Previe
 		return nil
 	}
 	p.Needs.ReplicationUser = c.Agent.Replication.User
+	p.Needs.Shared = sharedNeeds(m.main.watchdog.State().Shared.Settings(), c.Agent.DataDirectory)
 	config, err := m.main.upstream.MonitorConfig(p.PrimaryAddress)
 	if err != nil {
 		return err
@@ -57,6 +61,16 @@ func (m *member) offerNeeds(ctx context.Context, h invite.Host, p *invite.Previe
 		addDatabaseNeeds(&p.Needs, server)
 	}
 	return nil
+}
+
+// sharedNeeds returns what the shared settings need from a new host. It omits the files in the data directory, which are
+// copied, and a program without a path that this member does not find either, because the server may have another PATH.
+func sharedNeeds(settings map[string]string, dataDirectory string) []pgconf.Need {
+	return slices.DeleteFunc(pgconf.Needs(settings), func(n pgconf.Need) bool {
+		unused := (n.Setting == "archive_command" || n.Setting == "archive_library") && settings["archive_mode"] == "off"
+		copied := strings.HasPrefix(n.Name, filepath.Clean(dataDirectory)+"/")
+		return unused || copied || !filepath.IsAbs(n.Name) && n.Missing("")
+	})
 }
 
 // describePrimary returns nil if the primary's agent does not respond. The new host then reports a missing extension or

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"fmt"
 	"reflect"
 	"testing"
 
@@ -27,5 +28,14 @@ func TestDatabaseNeedsOfOffer(t *testing.T) {
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("the needs are %+v, want %+v", got, want)
+	}
+}
+
+func TestSharedNeeds(t *testing.T) {
+	got := fmt.Sprint(sharedNeeds(map[string]string{
+		"archive_mode": "off", "archive_command": "/opt/unused %p", "restore_command": "/data/copied | on-another-path | cat | /opt/tool",
+	}, "/data"))
+	if want := "[the program cat of restore_command the program /opt/tool of restore_command]"; got != want {
+		t.Errorf("sharedNeeds = %s, want %s", got, want)
 	}
 }

@@ -302,7 +302,8 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 		notes = append(notes, "The copy goes directly into the empty directories, because none can be made next to them. A later rebuild will need pgproxy recover --in-place.")
 	}
 	notes = append(notes, collationNotes(ctx, j.server, p.Needs.Collations)...)
-	return p, notes, errors.Join(err, checkLocales(ctx, p.Needs.Locales...), checkLibraries(j.server, p.Needs.Libraries), checkExtensions(j.server, p.Needs.Extensions))
+	return p, notes, errors.Join(err, checkLocales(ctx, p.Needs.Locales...), checkLibraries(j.server, p.Needs.Libraries), checkExtensions(j.server, p.Needs.Extensions),
+		checkSharedNeeds(ctx, j.server, p.Needs.Shared))
 }
 
 // blockFile returns the path of the local server's HBA file if that is going to have pgproxy's block, and otherwise "".

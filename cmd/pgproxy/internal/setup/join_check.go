@@ -156,17 +156,38 @@ func checkLocales(ctx context.Context, locales ...string) error {
 	return nil
 }
 
-// checkLibraries returns an error if this host lacks a library that the primary preloads. It checks nothing if the
-// directory of PostgreSQL's libraries is in an unknown place.
-func checkLibraries(s *host.Server, libraries []string) error {
+// libraryDirectory returns the directory of PostgreSQL's libraries, or "" if that is in an unknown place.
+func libraryDirectory(s *host.Server) string {
 	found := hostfs.Glob(filepath.Dir(s.BinDirectory), "lib*/plpgsql.so")
 	if found = append(found, hostfs.Glob(filepath.Dir(s.BinDirectory), "lib*/*/plpgsql.so")...); len(found) == 0 {
-		return nil
+		return ""
 	}
+	return filepath.Dir(found[0])
+}
+
+// checkLibraries returns an error if this host lacks a library that the primary preloads.
+func checkLibraries(s *host.Server, libraries []string) error {
+	dir := libraryDirectory(s)
 	for _, name := range libraries {
-		if _, missing := pgconf.FindLibrary(filepath.Dir(found[0]), name); missing {
+		if _, missing := pgconf.FindLibrary(dir, name); missing {
 			return fmt.Errorf("the primary has %s in shared_preload_libraries, but this host lacks that library; install it", name)
 		}
+	}
+	return nil
+}
+
+// checkSharedNeeds returns an error if the server's user cannot use a program or a library that a shared setting names.
+func checkSharedNeeds(ctx context.Context, s *host.Server, needs []pgconf.Need) error {
+	var missing []string
+	for _, n := range needs {
+		if n.Missing(libraryDirectory(s)) {
+			missing = append(missing, n.String())
+		} else if !n.Library && s.Owner.Command(ctx, "test", "-x", pgconf.FindProgram(n.Name)).Run() != nil {
+			missing = append(missing, n.String()+", which the user "+s.User+" may not run")
+		}
+	}
+	if len(missing) > 0 {
+		return fmt.Errorf("the shared settings need what this host lacks: %s; install that, or change the settings with pgproxy config set", strings.Join(missing, "; "))
 	}
 	return nil
 }

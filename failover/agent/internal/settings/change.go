@@ -152,11 +152,7 @@ func (k *Keeper) write(ctx context.Context, conn query.Conn, changes autoconf.En
 		return err
 	})
 	if pg, ok := query.PgError(err); ok && pg.SeverityUnlocalized == "ERROR" && !isPassing(err) {
-		values := make(map[string]string)
-		for name, entry := range changes {
-			values[name] = entry.Value
-		}
-		return &rejectedError{cluster.RejectedValue, err, pgconf.Secrets(values)}
+		return &rejectedError{cluster.RejectedValue, err, pgconf.Secrets(values(changes))}
 	}
 	if err != nil {
 		return err

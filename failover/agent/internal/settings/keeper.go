@@ -9,6 +9,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +18,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgconf"
+	"github.com/pgproxy/pgproxy/internal/text/conceal"
 )
 
 const (
@@ -99,6 +102,10 @@ type rejection struct {
 	Entries  autoconf.Entries      `json:"entries"`
 	Step     cluster.RejectionStep `json:"step"`
 	Revision uint64                `json:"revision"`
+	At       time.Time             `json:"at,omitzero"`
+	// Error and Lacks are the fields of cluster.Rejection.
+	Error string `json:"error,omitempty"`
+	Lacks string `json:"lacks,omitempty"`
 }
 
 // wanted returns the entry that each setting should have, if it is or was shared.
@@ -178,10 +185,24 @@ func (k *Keeper) reject(doc *cluster.Shared, undone autoconf.Entries, step clust
 	revision, _ := doc.Current()
 	// A rewind puts the saved files back, so the start after it rejects the same entries again.
 	earlier := slices.DeleteFunc(k.record.Rejected, func(r rejection) bool { return maps.Equal(r.Entries, undone) })
-	k.record.Rejected = append(earlier, rejection{undone, step, revision})
+	k.record.Rejected = append(earlier, rejection{
+		Entries: undone, Step: step, Revision: revision, At: time.Now(), Error: quoteError(why, undone), Lacks: k.describeLacking(undone, ""),
+	})
 	for name := range undone {
 		delete(k.record.Applied, name)
 	}
+}
+
+// maxErrorLength limits the error in a rejection, which is part of each report.
+const maxErrorLength = 600
+
+// quoteError returns the text of the error that the entries have caused, without their secret values.
+func quoteError(err error, entries autoconf.Entries) string {
+	text := strings.Join(strings.Fields(conceal.In(err.Error(), pgconf.Secrets(values(entries))...)), " ")
+	if len(text) > maxErrorLength {
+		text = strings.ToValidUTF8(text[:maxErrorLength], "") + "..."
+	}
+	return text
 }
 
 // Load reads the record. A damaged record must not keep pgproxy from starting.
@@ -218,7 +239,7 @@ func (k *Keeper) publish(revision uint64) {
 	before := k.Report()
 	status := cluster.SharedStatus{Revision: cmp.Or(revision, before.Revision)}
 	for _, r := range k.record.Rejected {
-		status.Rejected = append(status.Rejected, cluster.Rejection{Settings: r.Entries.Names(), Step: r.Step})
+		status.Rejected = append(status.Rejected, cluster.Rejection{Settings: r.Entries.Names(), Step: r.Step, Error: r.Error, Lacks: r.Lacks})
 	}
 	if k.status.Store(&status); !reflect.DeepEqual(status, before) {
 		k.deps.Nudge()
@@ -274,7 +295,7 @@ func (k *Keeper) update(ctx context.Context) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	if err := k.confirmStart(ctx); err != nil {
+	if err := errors.Join(k.confirmStart(ctx), k.endRejections(ctx)); err != nil {
 		return err
 	}
 	file, err := k.deps.AutoConf.Read()

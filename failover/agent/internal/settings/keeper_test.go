@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"errors"
 	"log/slog"
 	"maps"
 	"testing"
@@ -22,7 +23,7 @@ func TestUnsetKeepsRequirement(t *testing.T) {
 func TestRejectionIsListedOnce(t *testing.T) {
 	k := New(Deps{Log: slog.New(slog.DiscardHandler)})
 	for range 2 {
-		k.reject(nil, autoconf.Entries{"shared_buffers": autoconf.Value("1TB")}, cluster.RejectedStart, nil)
+		k.reject(nil, autoconf.Entries{"shared_buffers": autoconf.Value("1TB")}, cluster.RejectedStart, errors.New("out of memory"))
 	}
 	if len(k.record.Rejected) != 1 {
 		t.Errorf("the rejections are %v, want one", k.record.Rejected)

@@ -100,8 +100,8 @@ func (k *Keeper) prepareStart(ctx context.Context) error {
 	return k.deps.AutoConf.Write(k.deps.DataDir(), changes)
 }
 
-// fallbacks returns the sets of previous entries to try. The first has only the likely culprits, so that a harmless
-// change of archive_command is not undone with them.
+// fallbacks returns the sets of previous entries to try. It begins with the settings whose files the host lacks, and then
+// with the other likely culprits, so that a harmless change of archive_command is not undone with them.
 func (k *Keeper) fallbacks(ctx context.Context, file autoconf.Entries) []autoconf.Entries {
 	all := maps.Clone(k.record.Started)
 	maps.DeleteFunc(all, func(name string, was autoconf.Entry) bool {
@@ -112,8 +112,10 @@ func (k *Keeper) fallbacks(ctx context.Context, file autoconf.Entries) []autocon
 	maps.DeleteFunc(likely, func(name string, _ autoconf.Entry) bool {
 		return !needsRestart[name] && !strings.HasPrefix(name, "ssl")
 	})
-	sets := slices.DeleteFunc([]autoconf.Entries{likely, all}, func(e autoconf.Entries) bool { return len(e) == 0 })
-	return slices.CompactFunc(sets, func(x, y autoconf.Entries) bool { return len(x) == len(y) })
+	unusable, lacking := maps.Clone(all), k.lacking(file.Of(all), "")
+	maps.DeleteFunc(unusable, func(name string, _ autoconf.Entry) bool { return lacking[name] == "" })
+	sets := slices.DeleteFunc([]autoconf.Entries{unusable, likely, all}, func(e autoconf.Entries) bool { return len(e) == 0 })
+	return slices.CompactFunc(sets, maps.Equal)
 }
 
 // confirmStart forgets the previous entries once the server has started with the current ones. A setting that the

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -147,8 +148,8 @@ func (h *host) expect(wantFile, wantRejected string) {
 	}
 }
 
-// TestRejectedValueIsNotRetried checks that only the culprit of a revision is undone, and that it is tried again only
-// when an operator repeats it.
+// TestRejectedValueIsNotRetried checks that only the culprit of a revision is undone, and that it is not tried again
+// soon, unless an operator repeats it.
 func TestRejectedValueIsNotRetried(t *testing.T) {
 	for value, step := range map[string]string{"fatal": "login", "invalid": "value"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -157,11 +158,11 @@ func TestRejectedValueIsNotRetried(t *testing.T) {
 			h.runFor(time.Second / 2)
 			h.expect("harmless=1 own_setting=own", step+":own_setting")
 			tries := h.file.tries
-			if h.runFor(time.Minute); h.file.tries != tries {
-				t.Errorf("%s: %d more tries in a minute, want none", value, h.file.tries-tries)
+			if h.runFor(valueRetryInterval / 2); h.file.tries != tries {
+				t.Errorf("%s: %d more tries, want none", value, h.file.tries-tries)
 			}
 			h.share("own_setting=" + value)
-			if h.runFor(time.Minute); h.file.tries != tries+1 {
+			if h.runFor(valueRetryInterval / 2); h.file.tries != tries+1 {
 				t.Errorf("%s: %d tries after the operator's repetition, want 1", value, h.file.tries-tries)
 			}
 			h.share("own_setting", "harmless")
@@ -244,4 +245,52 @@ func TestFailedStart(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestOnlyHarmlessAttemptsAreRepeated checks that the agent keeps trying a value that ALTER SYSTEM refuses, but none that
+// prevents logins.
+func TestOnlyHarmlessAttemptsAreRepeated(t *testing.T) {
+	for value, want := range map[string]struct {
+		tries    int
+		rejected string
+	}{"fatal": {1, "login:own_setting"}, "invalid": {3, "value:own_setting"}} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newHost(t)
+			h.share("own_setting=" + value)
+			if h.runFor(valueRetryInterval * 5 / 2); h.file.tries != want.tries {
+				t.Errorf("%s: %d tries, want %d", value, h.file.tries, want.tries)
+			}
+			h.expect("own_setting=own", want.rejected)
+		})
+	}
+}
+
+// TestMissingProgram checks that the agent undoes only the setting whose program the host lacks, says so without a
+// secret, and applies the setting once the program is installed.
+func TestMissingProgram(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, tool := newHost(t), filepath.Join(t.TempDir(), "tool")
+		command := tool + " --key=hunter2-secret %f"
+		h.share("harmless=1", "shared_buffers=1GB", "restore_command="+command)
+		h.runFor(time.Minute)
+		if err := h.GuardStart(t.Context(), func(bool) error {
+			if h.file.has(command) {
+				return errors.New("FATAL: could not restore file with " + command)
+			}
+			return nil
+		}); err != nil {
+			t.Fatal(err)
+		}
+		h.runFor(time.Hour)
+		h.expect("harmless=1 own_setting=own shared_buffers=1GB", "start:restore_command")
+		got := h.Report().Rejected[0].Explain(new(cluster.State))
+		if !strings.Contains(got, "lacks the program "+tool) || !strings.Contains(got, "FATAL: could not restore file") || strings.Contains(got, "hunter2") {
+			t.Errorf("the problem is %q, want the program and the server's error, but no secret", got)
+		}
+		if err := os.WriteFile(tool, nil, 0o755); err != nil {
+			t.Fatal(err)
+		}
+		h.runFor(2 * checkInterval)
+		h.expect("harmless=1 own_setting=own restore_command="+command+" shared_buffers=1GB", "")
+	})
 }
