@@ -167,7 +167,6 @@ func (p *Page) watch(ctx context.Context) {
 func (p *Page) read(ctx context.Context, from *pcp.Deps) pageState {
 	diagnosed := from.Status(ctx)
 	status, events, changes := cli.NewStatus(diagnosed), from.Events(), diagnosed.History
-	events = slices.DeleteFunc(events, func(e pcp.Event) bool { return e.Internal })
 	events = events[max(0, len(events)-shownEvents):]
 	slices.Reverse(events)
 	slices.Reverse(changes)

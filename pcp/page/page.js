@@ -474,7 +474,7 @@ function table(e, head, rows, none) {
 }
 
 function drawEvents() {
-  table($('#events table'), [['Time', ''], ['Server', ''], ['What happened', '.w']], state.events.map(e => {
+  table($('#events table'), [['Time', ''], ['Server', ''], ['What happened', '.w']], state.events.filter(e => !e.internal).map(e => {
     const reason = e.reason && e.text.endsWith(': ' + e.reason) ? e.reason : '';
     // Replace the text of this event. It states that writes continue, which is misleading during a later outage.
     if (e.kind === 'unprotected') return [[when(seconds(e.at))], [e.node], [['span', 'commits stopped waiting for a synchronous standby'], reason && ['small', reason]]];
