@@ -155,30 +155,30 @@ func (e *edit) recordChange(before *State, c Command) {
 	e.addChange(change)
 }
 
-// addAccount records who has decided on the change that the command c completes, and what it may have cost.
-func (change *Change) addAccount(before *State, c Command) {
+// addAccount records who has decided on the change that cmd completes, and what it may have cost.
+func (c *Change) addAccount(before *State, cmd Command) {
 	o := before.Operation
-	change.InPlace = o.Is(Switchover) && o.InPlace()
-	if c.Kind == KindAdoptPrimary {
-		change.Order = newOrder("adopt", c.Cause, c.Reason)
+	c.InPlace = o.Is(Switchover) && o.InPlace()
+	if cmd.Kind == KindAdoptPrimary {
+		c.Order = newOrder("adopt", cmd.Cause, cmd.Reason)
 	}
-	if change.Order == nil && o.Is(Failover) {
-		change.Order = before.decidingOrder(change.To)
+	if c.Order == nil && o.Is(Failover) {
+		c.Order = before.decidingOrder(c.To)
 	}
-	if change.From == change.To {
+	if c.From == c.To {
 		return
 	}
-	undetermined := change.Lost == nil && change.Unknown == "" && change.UnknownCause == nil
-	change.Protected = undetermined && before.guaranteesCommitsTo(change.To)
-	if c.Promoted == nil {
+	undetermined := c.Lost == nil && c.Unknown == "" && c.UnknownCause == nil
+	c.Protected = undetermined && before.guaranteesCommitsTo(c.To)
+	if cmd.Promoted == nil {
 		return
 	}
-	if change.Lost == nil && !change.Protected {
-		change.LastCommit = c.Promoted.LastCommit.UTC().Round(0)
+	if c.Lost == nil && !c.Protected {
+		c.LastCommit = cmd.Promoted.LastCommit.UTC().Round(0)
 	}
 	// An operator's switchover has looked for rows. A DRBD disk keeps them after a clean shutdown.
-	keptOrChecked := o.planned() && (cause.Of(o.Cause, o.Reason).Is(cause.Ordered) || before.Shares(change.From, change.To))
-	change.Unlogged = change.Unlogged || c.Promoted.Unlogged && !keptOrChecked
+	keptOrChecked := o.planned() && (cause.Of(o.Cause, o.Reason).Is(cause.Ordered) || before.Shares(c.From, c.To))
+	c.Unlogged = c.Unlogged || cmd.Promoted.Unlogged && !keptOrChecked
 }
 
 // guaranteesCommitsTo reports whether the current failover promotes the given standby under rules that leave it every
