@@ -56,6 +56,11 @@ func updateProblems(p *pass) {
 			if known.Backend != b.Name || known.Kind == cluster.ProblemNotAdopted || known.Kind == cluster.ProblemCommitsKept {
 				continue
 			}
+			// Only the agent sees these. The history and the limit on loss still need them if the server fails after its member.
+			weakens := known.Kind == cluster.ProblemDurability || known.Kind == cluster.ProblemGuaranteeVoid
+			if weakens && b.Agent != "" && p.agentReport(b) == nil {
+				continue
+			}
 			over := p.provenOver(b, known) || p.absentFor(known) >= clearDelayFor(known.Kind)
 			if over && !slices.ContainsFunc(found, known.Same) {
 				p.proposeProblem(known, true)

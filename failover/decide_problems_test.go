@@ -231,6 +231,10 @@ func TestProvenProblemsEndAtOnce(t *testing.T) {
 		{"the standby streams", had(cluster.ProblemNotStreaming), "h2-not_streaming"},
 		{"the agent has read the settings", had(cluster.ProblemServerRestart, func(c *threeHosts) { c.local("m2").Settings = map[string]string{} }), "h2-server_needs_restart"},
 		{"it has just started", had(cluster.ProblemServerRestart, func(c *threeHosts) { c.local("m2").Settings = nil }), ""},
+		{"a setting no longer weakens durability", had(cluster.ProblemDurability), "h2-durability"},
+		{"its agent is silent", had(cluster.ProblemDurability, func(c *threeHosts) { c.reports["m2"].Local = nil }), ""},
+		{"so is that of a void guarantee", had(cluster.ProblemGuaranteeVoid, func(c *threeHosts) { c.reports["m2"].Local = nil }), ""},
+		{"the server has no agent any more", had(cluster.ProblemDurability, func(c *threeHosts) { c.dropAgent("h2") }), "h2-durability"},
 		{"one quick response proves nothing", had(cluster.ProblemSlow), ""},
 	})
 }

@@ -241,7 +241,7 @@ func withoutCounters(r cluster.Report) cluster.Report {
 	if r.Local != nil {
 		local := *r.Local
 		local.Age, local.End, local.Progress, local.Detail, local.Processes = 0, 0, 0, "", nil
-		local.WALStalled, local.WriteHangs, local.WAL = 0, 0, nil
+		local.WALStalled, local.WriteHangs, local.WAL, local.Promotion = 0, 0, nil, cluster.Promoted{}
 		local.Work, local.Replayed, local.ReplayTime, local.SlowReplayFor = cluster.Work{Kind: local.Work.Kind}, 0, 0, 0
 		r.Local = &local
 	}

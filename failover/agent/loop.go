@@ -613,7 +613,7 @@ func (l *loop) upstreamStable() bool {
 func changesDecision(before, after *cluster.Local) bool {
 	x, y := *before, *after
 	for _, l := range []*cluster.Local{&x, &y} {
-		l.Age, l.Progress, l.Detail, l.Streamed, l.Replayed, l.WAL = 0, 0, "", 0, 0, nil
+		l.Age, l.Progress, l.Detail, l.Streamed, l.Replayed, l.WAL, l.Promotion = 0, 0, "", 0, 0, nil, cluster.Promoted{}
 		if l.Operation == 0 && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby) {
 			// Ignore the WAL position of a running server outside a failover or switchover, because it
 			// advances constantly.

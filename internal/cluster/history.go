@@ -185,7 +185,7 @@ func (c *Change) addAccount(before *State, cmd Command) {
 // acknowledged commit (S5). An operator lifts those rules by accepting a loss, or by detaching synchronous standbys.
 func (s *State) guaranteesCommitsTo(standby string) bool {
 	old := s.Backend(s.LastPrimary())
-	if s.Guarantee == nil || old == nil || !s.Operation.Promotes(standby) || s.hasAcceptedLossFor(standby) {
+	if s.Guarantee == nil || old == nil || !s.Operation.Promotes(standby) || s.hadAcceptedLossFor(standby) {
 		return false
 	}
 	detached := 0

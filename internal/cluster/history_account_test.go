@@ -105,6 +105,11 @@ func TestWhatAFailoverMayLose(t *testing.T) {
 			s.apply(Command{Kind: KindTrouble, Backend: "h1", Problem: ProblemDurability, Reason: "a role"})
 		}, bounded},
 		{"a loss is accepted", func(s *scene) { s.losePrimary(); s.apply(Command{Kind: KindAcceptLoss, Backend: "h2"}) }, bounded},
+		{"that order is withdrawn too late", func(s *scene) {
+			s.losePrimary()
+			s.apply(Command{Kind: KindAcceptLoss, Backend: "h2"})
+			s.Guarantee.Accepted = ""
+		}, bounded},
 		{"a synchronous standby is given up", func(s *scene) { s.apply(Command{Kind: KindDetach, Backend: "h3"}) }, bounded},
 		{"the primary has lost WAL", func(s *scene) { s.apply(Command{Kind: KindRestored, Backend: "h1"}) }, bounded},
 		{"members of 1.5.0 remain", func(s *scene) { s.Format = Release150 }, unknown},

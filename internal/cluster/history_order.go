@@ -35,7 +35,7 @@ func (s *State) decidingOrder(to string) *Order {
 		switch {
 		case e.Kind == EventTrouble && e.Problem == ProblemNotReplaced:
 			waits = true
-		case e.Kind == EventTakeover && e.Backend != old.Agent:
+		case e.Kind == EventTakeover && s.LeftBehind(old.Agent):
 			takeover, takeoverEpoch = newOrder("takeover", e.Cause, e.Reason), e.Epoch
 		case e.Kind == EventLossAccepted && e.Epoch == takeoverEpoch:
 			accepted = newOrder("takeover --accept-loss", e.Cause, e.Reason)
@@ -48,12 +48,20 @@ func (s *State) decidingOrder(to string) *Order {
 		}
 	}
 	switch {
-	case accepted != nil && s.hasAcceptedLossFor(to):
+	case accepted != nil && s.hadAcceptedLossFor(to):
 		return accepted
 	case takeover != nil:
 		return takeover
 	}
 	return unblocked
+}
+
+// hadAcceptedLossFor is like hasAcceptedLossFor, but also considers an order that was withdrawn or replaced during the
+// standby's promotion.
+func (s *State) hadAcceptedLossFor(standby string) bool {
+	return s.hasAcceptedLossFor(standby) || slices.ContainsFunc(s.eventsSinceWorking(s.LastPrimary()), func(e Event) bool {
+		return e.Kind == EventLossAccepted && e.Backend == standby
+	})
 }
 
 // eventsSinceWorking returns the events since the given primary last began to work.

@@ -131,7 +131,7 @@ func lossNotes(c pcp.Change) (notes string) {
 	case c.From != "" && c.Unknown != "":
 		notes = fmt.Sprintf("data loss for %s is unknown: %s\n", change, cleantext.Name(c.Unknown))
 	case c.Unacknowledged > 0:
-		notes = fmt.Sprintf("%s has lost no acknowledged commit; unacknowledged commits that were discarded: %d\n", change, c.Unacknowledged)
+		notes = fmt.Sprintf("%s has lost no acknowledged commit; discarded commits that were unacknowledged or had synchronous_commit off: %d\n", change, c.Unacknowledged)
 	}
 	if c.EmptiedUnlogged {
 		notes += change + " has emptied all unlogged tables\n"

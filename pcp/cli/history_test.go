@@ -18,13 +18,13 @@ func TestHistoryNamesEmptiedTables(t *testing.T) {
 func TestHistorySaysWhoAndWhat(t *testing.T) {
 	last := testView.now.Add(-time.Minute)
 	for want, c := range map[string]pcp.Change{
-		"failover by anna (promote --accept-loss): host lost":                   {Kind: "failover", By: "anna", Command: "promote --accept-loss", Reason: "host lost"},
-		"outage ended by anna (takeover): no majority":                          {Kind: "outage", By: "anna", Command: "takeover", Reason: "no majority"},
-		"change by anna (adopt)\n":                                              {Kind: "unknown", By: "anna", Command: "adopt"},
-		"restart by anna":                                                       {Kind: "switchover", By: "anna", Restart: true},
-		"may have lost the commits after " + timestamp(last):                    {MissingAfter: last, Unknown: "h1 is not back yet"},
-		"has lost commits after " + timestamp(last):                             {MissingAfter: last, Lost: &pcp.Loss{Transactions: 3}},
-		"no acknowledged commit; unacknowledged commits that were discarded: 8": {Protected: true, Lost: &pcp.Loss{Bytes: 9}, Unacknowledged: 8},
+		"failover by anna (promote --accept-loss): host lost": {Kind: "failover", By: "anna", Command: "promote --accept-loss", Reason: "host lost"},
+		"outage ended by anna (takeover): no majority":        {Kind: "outage", By: "anna", Command: "takeover", Reason: "no majority"},
+		"change by anna (adopt)\n":                            {Kind: "unknown", By: "anna", Command: "adopt"},
+		"restart by anna":                                     {Kind: "switchover", By: "anna", Restart: true},
+		"may have lost the commits after " + timestamp(last):  {MissingAfter: last, Unknown: "h1 is not back yet"},
+		"has lost commits after " + timestamp(last):           {MissingAfter: last, Lost: &pcp.Loss{Transactions: 3}},
+		"no acknowledged commit; discarded commits that were unacknowledged or had synchronous_commit off: 8": {Protected: true, Lost: &pcp.Loss{Bytes: 9}, Unacknowledged: 8},
 	} {
 		c.From, c.To = "h1", "h2"
 		if got := historyTable([]pcp.Change{c}, view{}); !strings.Contains(got, want) {

@@ -204,5 +204,5 @@ func TestRestoredStandby(t *testing.T) {
 	r.shows("status", "replace it with pgproxy recover h1")
 	r.run("recover", "h1")
 	r.must(r.write("CREATE TABLE later ()"))
-	r.shows("events", "the old data of h1 is gone")
+	r.shows("history", "the old data of h1 is gone")
 }

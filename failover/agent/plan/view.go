@@ -70,7 +70,6 @@ type Server struct {
 	Delayed  bool // true if recovery_min_apply_delay is set
 
 	Promotion cluster.Promoted // see cluster.Local.Promotion
-
 }
 
 // Elsewhere is the value of Server.Follows for a standby whose replication settings were not written by this

@@ -118,7 +118,7 @@ func withOpenKeys(doc *cluster.Shared, keys []string) *cluster.Shared {
 // member cannot object itself while it is down.
 func (m *member) checkAccessKeys(doc *cluster.Shared) error {
 	_, values := doc.Current()
-	for _, key := range slices.Concat(cluster.AccessKeys, []string{"listen.tls.names"}) {
+	for _, key := range slices.Concat(cluster.AccessKeys, []string{"listen.tls.names", "metrics.by_user"}) {
 		if _, set := values[key]; set && m.earlierAccess.Load() && m.main.watchdog.State().Format < cluster.Release160 {
 			return fmt.Errorf("%s can be shared only after all members have run 1.6.0 together; until then, set it in the file of each upgraded host", key)
 		}

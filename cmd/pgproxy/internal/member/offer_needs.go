@@ -64,12 +64,12 @@ func (m *member) offerNeeds(ctx context.Context, h invite.Host, p *invite.Previe
 }
 
 // sharedNeeds returns what the shared settings need from a new host. It omits the files in the data directory, which are
-// copied, and a program without a path that this member does not find either, because the server may have another PATH.
+// copied, and what this member does not find either, because that may be optional or on another PATH.
 func sharedNeeds(settings map[string]string, dataDirectory string) []pgconf.Need {
 	return slices.DeleteFunc(pgconf.Needs(settings), func(n pgconf.Need) bool {
 		unused := (n.Setting == "archive_command" || n.Setting == "archive_library") && settings["archive_mode"] == "off"
 		copied := strings.HasPrefix(n.Name, filepath.Clean(dataDirectory)+"/")
-		return unused || copied || !filepath.IsAbs(n.Name) && n.Missing("")
+		return unused || copied || n.Missing("")
 	})
 }
 

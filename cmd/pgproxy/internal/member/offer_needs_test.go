@@ -33,9 +33,9 @@ func TestDatabaseNeedsOfOffer(t *testing.T) {
 
 func TestSharedNeeds(t *testing.T) {
 	got := fmt.Sprint(sharedNeeds(map[string]string{
-		"archive_mode": "off", "archive_command": "/opt/unused %p", "restore_command": "/data/copied | on-another-path | cat | /opt/tool",
+		"archive_mode": "off", "archive_command": "/bin/ls %p", "restore_command": "/data/copied | on-another-path | cat | /opt/optional || /bin/cp",
 	}, "/data"))
-	if want := "[the program cat of restore_command the program /opt/tool of restore_command]"; got != want {
+	if want := "[the program cat of restore_command the program /bin/cp of restore_command]"; got != want {
 		t.Errorf("sharedNeeds = %s, want %s", got, want)
 	}
 }
