@@ -35,7 +35,7 @@ func TestDefaults(t *testing.T) {
 		"HungAfter": 3000, "HostFrozen": 4000, "HostFrozen after 59 s": 10000, "HostFrozen after 60 s": 4000, "HungWithoutAgent": 30000,
 		"DiskWait": 10000, "StandbyDisconnected": 1000, "StandbyConnect": 3000, "StandbyUnreached": 3000,
 		"GiveUp": 0, "NoMajority": 2000, "DiskStall": 10000, "DiskHangs": 10000, "FenceAfterOfPair": 10000, "SiteCut": 5000,
-		"Blocked": 8000, "Resigned": 3000,
+		"Blocked": 8000, "BlockageJudged": 11000, "Resigned": 3000,
 	}
 	for name, d := range got {
 		if d.Milliseconds() != wantMillis[name] {
