@@ -153,6 +153,23 @@ func TestBlockedSwitchoverFallsBackToFailover(t *testing.T) {
 	})
 }
 
+func TestBlockedPrimaryIsNotRestartedForItsLastWAL(t *testing.T) {
+	checkHostsVariants(t, func(p *pass) bool { finishDetachPhase(p); return p.state.Operation != nil }, func(c *threeHosts) {
+		c.apply(cluster.Command{Kind: cluster.KindBegin, Operation: cluster.Failover, Backend: "h1", Cause: &cause.Cause{Code: cause.NoLargePackets}})
+		c.apply(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhaseDetach})
+		for _, r := range c.reports {
+			r.Local.Operation, r.Local.Detached = c.State.Operation.ID, true
+		}
+		old := c.local("m1")
+		old.Server, old.Postmaster, old.Clean, old.End = cluster.ServerStopped, cluster.PostmasterGone, true, 200
+		c.probes("h1", probeIsRefused(time.Second))
+		c.Known.Logs["h1"], c.Known.Status["h1"] = Log{Timeline: 1, End: 200}, c.Now
+	}, []hostsVariant[bool]{
+		{"the standbys lack the shutdown checkpoint of a blocked primary", nil, true},
+		{"the primary was not blocked", func(c *threeHosts) { c.State.Operation.Cause = nil }, false},
+	})
+}
+
 func TestBlockageSwitchover(t *testing.T) {
 	target := func(p *pass) string {
 		if replaceBlockedPrimary(p); len(p.commands) > 0 {

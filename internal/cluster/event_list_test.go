@@ -72,3 +72,31 @@ func TestLongEventsFitInSnapshot(t *testing.T) {
 		t.Errorf("%d of the older events have %d bytes each, want some, with at most %d bytes in total", kept, long, maxEventText)
 	}
 }
+
+func TestInternalSteps(t *testing.T) {
+	for phase, want := range map[Phase]bool{PhaseDrain: true, PhaseBarrier: true, PhaseStop: true, PhaseDetach: true, PhasePromote: false} {
+		step := Event{Kind: EventSwitchoverStep, Detail: phase.String()}
+		if got := step.Internal(); got != want {
+			t.Errorf("the step %s is internal: %t, want %t", phase, got, want)
+		}
+		if step.Reason = "h1 did not stop in time"; step.Internal() {
+			t.Errorf("the step %s with a reason is internal, want it shown", phase)
+		}
+	}
+}
+
+func TestEventsMissingUntil(t *testing.T) {
+	full, dropped := slices.Repeat([]Event{{Epoch: 9, At: testStart}}, RecentEvents), testStart.Add(time.Hour)
+	for situation, tt := range map[string]struct {
+		state State
+		want  time.Time
+	}{
+		"the list is short":              {State{Events: full[:1]}, time.Time{}},
+		"an earlier release has cut it":  {State{Events: full}, testStart},
+		"a later event was dropped, too": {State{Events: full, EventsDropped: dropped}, dropped},
+	} {
+		if got := tt.state.EventsMissingUntil(); !got.Equal(tt.want) {
+			t.Errorf("%s: EventsMissingUntil = %v, want %v", situation, got, tt.want)
+		}
+	}
+}

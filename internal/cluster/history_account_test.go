@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"reflect"
 	"testing"
 	"time"
 
@@ -65,6 +66,33 @@ func TestWhoDecided(t *testing.T) {
 		}, ""},
 		{"a missing standby is given up", func(s *scene) { s.blockFailover(); s.apply(detach) }, "bob: detach h3"},
 		{"a standby was detached earlier", func(s *scene) { s.apply(detach); s.blockFailover() }, ""},
+		{"a standby is detached while the failover has no obstacle", func(s *scene) {
+			s.losePrimary()
+			s.apply(Command{Kind: KindTrouble, Backend: "h2", Problem: ProblemSlow, Reason: "load"}, detach)
+		}, ""},
+		{"the obstacle has ended by itself", func(s *scene) {
+			s.blockFailover()
+			s.apply(detach, Command{Kind: KindTrouble, Backend: "h1", Problem: ProblemNotReplaced, Off: true})
+		}, ""},
+		{"another problem has ended, and a standby has returned", func(s *scene) {
+			s.blockFailover()
+			s.apply(detach)
+			s.Events = append(s.Events, Event{Kind: EventTroubleOver, Backend: "h1", Problem: ProblemSlow}, Event{Kind: EventNodeUp, Backend: "h2"})
+		}, "bob: detach h3"},
+		{"the order concerned an earlier primary", func(s *scene) {
+			s.blockFailover()
+			s.apply(detach)
+			s.Events = append(s.Events, Event{Kind: EventPrimary, Backend: "h1"})
+		}, ""},
+		{"the lost primary is detached", func(s *scene) { s.losePrimary(); s.apply(orderedBy("bob", Command{Kind: KindDetach, Backend: "h1"})) }, "bob: detach h1"},
+		{"the loss was accepted for another standby", func(s *scene) {
+			s.blockFailover()
+			s.apply(orderedBy("anna", Command{Kind: KindAcceptLoss, Backend: "h3"}))
+			s.Guarantee.Accepted = ""
+		}, ""},
+		{"failover was turned on before the failure", func(s *scene) {
+			s.apply(Command{Kind: KindSetFailover, Off: true}, orderedBy("anna", Command{Kind: KindSetFailover}))
+		}, ""},
 		{"failover is turned on", func(s *scene) {
 			s.apply(Command{Kind: KindSetFailover, Off: true})
 			s.blockFailover()
@@ -82,7 +110,50 @@ func TestWhoDecided(t *testing.T) {
 		{"a takeover ends an outage", func(s *scene) {
 			s.apply(takeover("h1", false, "h2", "h3"), Command{Kind: KindOutage, Silent: time.Minute}, Command{Kind: KindOutage, Off: true})
 		}, "carl: takeover"},
+		{"it preceded the outage", func(s *scene) {
+			s.apply(takeover("h1", false, "h2", "h3"))
+			s.now = s.now.Add(time.Hour)
+			s.apply(Command{Kind: KindOutage, Silent: time.Minute}, Command{Kind: KindOutage, Off: true})
+		}, ""},
+		{"members of 1.5.0 would record no takeover", func(s *scene) {
+			s.Format = Release150
+			s.apply(takeover("h1", false, "h2", "h3"), Command{Kind: KindOutage, Silent: time.Minute}, Command{Kind: KindOutage, Off: true})
+		}, ""},
 	})
+}
+
+func TestOnlyAProvenFailoverIsProtected(t *testing.T) {
+	checkScenes(t, func(s *scene) {
+		s.guarded()
+		s.beginFailover()
+		s.apply(Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h2"})
+	}, func(s *scene) bool { return s.guaranteesCommitsTo("h2") }, []sceneRow[bool]{
+		{"the failover promotes the standby", nil, true},
+		{"another tool has promoted it", func(s *scene) { s.Operation = nil }, false},
+		{"the old primary was removed", func(s *scene) { s.Backends = s.Backends[1:] }, false},
+		{"a synchronous standby was removed", func(s *scene) { s.Backends = s.Backends[:2] }, false},
+		{"commits did not wait", func(s *scene) { s.Sync.Method = SyncNone }, false},
+		{"the event of an accepted loss was dropped", func(s *scene) { s.Guarantee.Accepted = "h2" }, false},
+	})
+}
+
+func TestAccountKeepsWhatIsKnown(t *testing.T) {
+	s := newScene(t)
+	s.guarded()
+	s.apply(Command{Kind: KindBegin, Operation: Switchover, Backend: "h1", Target: "h2"})
+	s.advance(PhaseDrain, PhaseBarrier, PhaseStop)
+	s.apply(Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h2"})
+	for situation, tt := range map[string]struct{ before, want Change }{
+		"nothing was lost":        {Change{Lost: &Loss{}}, Change{Lost: &Loss{}}},
+		"unlogged rows were lost": {Change{Lost: &Loss{}, Unlogged: true}, Change{Lost: &Loss{}, Unlogged: true}},
+		"the loss is unknown":     {Change{Unknown: "why"}, Change{Unknown: "why", LastCommit: testStart.UTC()}},
+	} {
+		got := tt.before
+		got.From, got.To, tt.want.From, tt.want.To = "h1", "h2", "h1", "h2"
+		if got.addAccount(&s.State, Command{Promoted: &Promoted{LastCommit: testStart}}); !reflect.DeepEqual(got, tt.want) {
+			t.Errorf("%s: got %+v, want %+v", situation, got, tt.want)
+		}
+	}
 }
 
 func TestWhatAFailoverMayLose(t *testing.T) {
