@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -139,7 +141,7 @@ func TestSelection(t *testing.T) {
 	}
 	const row = "select simple, c=1"
 	for args, selections := range map[string][]selection{
-		"":               {tables["bench"], tables["odyssey"], tables["cpus"], tables["overload"], tables[databasesTable]},
+		"":               slices.Collect(maps.Values(tables)),
 		"-table odyssey": {tables["odyssey"]},
 		"-other old":     {comparison, others},
 		"-run ^select.simple,.c=1$ -other old -systems odyssey,pgproxy-prepare": {{row: {odyssey, preparing, preparing + otherSuffix}}},
@@ -200,6 +202,46 @@ func TestOnlyMeasuredTableIsWritten(t *testing.T) {
 	}
 	if _, err := parseOptions([]string{"-run", "tenant", "-markdown", page}); err == nil {
 		t.Error("-markdown is accepted for a part of a table, want an error")
+	}
+}
+
+// TestDefaultsSetNoOption checks the configurations of the first table.
+func TestDefaultsSetNoOption(t *testing.T) {
+	o, _ := selected(t, "-table", defaultsTable)
+	option := regexp.MustCompile(`(?m)^ *(pool|balance|log|loops|driver|max_clients):.*`)
+	crowds := []string{crowdCase(o.crowd/5, "extended"), crowdCase(o.crowd, "simple"), stormCase(o, ecdsaKey)}
+	for _, st := range stages(o) {
+		for _, c := range st.cases {
+			var want []string
+			if slices.Contains(crowds, c.name) {
+				want = []string{"pool: {mode: transaction}"}
+			}
+			for _, s := range st.on(c, o) {
+				if s.name == pgbouncer {
+					continue
+				}
+				var file strings.Builder
+				err := templates.ExecuteTemplate(&file, "pgproxy.yaml", s)
+				if got := option.FindAllString(file.String(), -1); err != nil || !slices.Equal(got, want) || s.oneServer != (s.name == defaultOne) {
+					t.Errorf("%s on %s: options %q, one server %v, error %v; want %q", c.name, s.name, got, s.oneServer, err, want)
+				}
+			}
+		}
+	}
+}
+
+func TestDefaultsComeFirst(t *testing.T) {
+	o, _ := selected(t, "-o", filepath.Join(t.TempDir(), "bench.json"))
+	var p report
+	load := benchCase{name: selectCase, unit: "tx"}
+	p.add(load, pgbouncer, measurement{Throughput: 10, CPU: 10})
+	p.add(load, defaultOne, measurement{Throughput: 13, CPU: 11})
+	p.add(load, defaultThree, measurement{Throughput: 9, CPU: 15})
+	var out strings.Builder
+	err := p.publish(&out, o)
+	const row = "| " + selectCase + " | 1.30 | 0.90 | 1.10 | 1.50 |"
+	if first := strings.Split(out.String(), "###")[1]; err != nil || !strings.Contains(first, row) {
+		t.Errorf("the first table is\n%s\nerror %v; want %q in it", first, err, row)
 	}
 }
 
@@ -356,10 +398,10 @@ func TestCPULimitInBothCgroupVersions(t *testing.T) {
 		own              []procfs.Cgroup
 		home, file, want string
 	}{
-		{[]procfs.Cgroup{unified}, "user.slice", "server/cpu.max", "5000 20000"},
+		{[]procfs.Cgroup{unified}, "user.slice", "server/cpu.max", "1000 4000"},
 		{
 			[]procfs.Cgroup{unified, {HierarchyID: 2, Controllers: []string{"cpu", "cpuacct"}, Path: "/job"}},
-			"cpu/job", "cpu/server/cpu.cfs_quota_us", "5000",
+			"cpu/job", "cpu/server/cpu.cfs_quota_us", "1000",
 		},
 	} {
 		mount := t.TempDir()

@@ -17,10 +17,11 @@ import (
 )
 
 // A limited server may use cpuQuota microseconds of CPU time in each cpuPeriod. On a machine with two CPUs, three
-// such servers leave enough for the clients and the proxy.
+// such servers leave enough for the clients and the proxy. The period is the shortest that Linux allows for that share.
+// A server that has used its quota answers nothing until the next period, which a host that is merely busy does not do.
 const (
-	cpuQuota  = "5000"
-	cpuPeriod = "20000"
+	cpuQuota  = "1000"
+	cpuPeriod = "4000"
 )
 
 // A cpuController is the cgroup hierarchy that limits CPU time (cgroups(7)).

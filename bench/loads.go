@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -109,17 +110,21 @@ func idle(sessions int, params string) load {
 	}
 }
 
-// readsDuringWrites measures the share of reads that standbys serve while another table receives 1000 writes
-// per second. A proxy that guarantees read-your-writes without tracking tables sends all of these reads to
+// readsDuringWrites is a load that measures reads, and the share of them that standbys serve, while other clients
+// write to another table. A proxy that guarantees read-your-writes without tracking tables sends all of these reads to
 // the primary.
-func readsDuringWrites(ctx context.Context, b *testbed, s *system) (m measurement, err error) {
-	reader := pgbench{args: "-c 16 -S"}
-	if err := reader.warmUp(ctx, b, s); err != nil {
+type readsDuringWrites struct {
+	reader pgbench
+	rate   int // writes per second
+}
+
+func (l readsDuringWrites) run(ctx context.Context, b *testbed, s *system) (m measurement, err error) {
+	if err := l.reader.warmUp(ctx, b, s); err != nil {
 		return m, err
 	}
 	writing, stop := context.WithCancel(ctx)
 	defer stop()
-	writer := b.pgbench(writing, s, "-c 8 -T 600 -R 1000 -f beside.sql", "")
+	writer := b.pgbench(writing, s, fmt.Sprintf("-c 8 -T 600 -R %d -f beside.sql", l.rate), "")
 	writer.Stderr = os.Stderr
 	if err := writer.Start(); err != nil {
 		return m, fmt.Errorf("start the writer: %w", err)
@@ -128,19 +133,29 @@ func readsDuringWrites(ctx context.Context, b *testbed, s *system) (m measuremen
 		stop()
 		_ = writer.Wait() // stop killed the writer, so Wait returns an error.
 	}()
-	before, err := b.writes(ctx)
+	initial, err := b.writes(ctx)
+	if err != nil {
+		return m, err
+	}
+	before := initial
+	err = await.Poll(ctx, "the writer has connected", func(ctx context.Context) (err error) {
+		if before, err = b.writes(ctx); err == nil && before == initial {
+			err = errors.New("no write has been committed")
+		}
+		return err
+	}, await.Limit(30*time.Second))
 	if err != nil {
 		return m, err
 	}
 	start := time.Now()
-	if m, err = withStandbyShare(reader.run)(ctx, b, s); err != nil {
+	if m, err = withStandbyShare(l.reader.run)(ctx, b, s); err != nil {
 		return m, err
 	}
 	after, err := b.writes(ctx)
 	if err != nil {
 		return m, err
 	}
-	if rate := float64(after-before) / time.Since(start).Seconds(); rate < 900 {
+	if rate := float64(after-before) / time.Since(start).Seconds(); rate < 0.9*float64(l.rate) {
 		return m, fmt.Errorf("there were only %.0f writes a second", rate)
 	}
 	m.CPU, m.ServerCPU, m.MachineCPU = 0, 0, 0 // These CPU times would include the writes.

@@ -66,7 +66,7 @@ func parseOptions(args []string) (options, error) {
 	o := options{idle: 10000, idleTime: 10 * time.Second, storm: 1500, lockTime: 5 * time.Second, recoveryTime: 25 * time.Second}
 	o.databases, o.databasesTime = 500, time.Minute // autovacuum visits each database once a minute
 	flags := flag.NewFlagSet("bench", flag.ExitOnError)
-	quick := flags.Bool("quick", false, "run one round of one second with fewer clients (about two minutes)")
+	quick := flags.Bool("quick", false, "run one round of one second with fewer clients (about five minutes)")
 	originals := slices.DeleteFunc(systemNames(), func(name string) bool { return strings.HasSuffix(name, otherSuffix) })
 	names := flags.String("systems", "", "comma-separated systems to measure, from "+strings.Join(originals, ","))
 	flags.Func("run", "measure the cases that match this regular `expression` on all systems (default: the tables in docs/benchmarks.md)",
@@ -75,15 +75,15 @@ func parseOptions(args []string) (options, error) {
 			return err
 		})
 	flags.BoolVar(&o.targets, "targets", false, "measure only the cases and systems that have a performance target")
-	flags.StringVar(&o.table, "table", "", "measure only this table of docs/benchmarks.md: bench, odyssey, cpus, overload or databases")
+	flags.StringVar(&o.table, "table", "", "measure only this table of docs/benchmarks.md: defaults, fresh, bench, odyssey, cpus, overload or databases")
 	flags.IntVar(&o.loops, "loops", (runtime.GOMAXPROCS(0)+1)/2, "pgproxy's listen.loops, and the number of Odyssey's worker threads")
-	flags.IntVar(&o.rounds, "rounds", 15, "number of runs of each case on each system; the median is reported")
+	flags.IntVar(&o.rounds, "rounds", 10, "number of runs of each case on each system; the median is reported")
 	flags.DurationVar(&o.duration, "duration", 2*time.Second, "length of one pgbench run, in whole seconds")
 	flags.StringVar(&o.pgproxy, "pgproxy", "bin/pgproxy", "pgproxy binary to measure")
 	flags.StringVar(&o.other, "other", "", "second pgproxy binary to compare with; its systems have the suffix "+otherSuffix)
 	flags.StringVar(&o.peers, "peers", "bin/peers/bin", "directory with the other proxies and pgbench; missing programs are taken from this machine")
-	flags.IntVar(&o.crowd, "crowd", 5000, "number of clients in the cases with many clients")
-	flags.IntVar(&o.crowdServers, "servers", 50, "number of server connections that the -crowd clients share")
+	flags.IntVar(&o.crowd, "crowd", 5000, "number of clients in the cases with the most clients; others have a fifth of it")
+	flags.IntVar(&o.crowdServers, "servers", 50, "number of server connections that the -crowd clients share, unless pgproxy keeps its defaults")
 	flags.StringVar(&o.output, "o", "bench.json", "file for the results in JSON")
 	flags.StringVar(&o.markdown, "markdown", "", "also write each table that is measured completely to this Markdown file, between its markers")
 	_ = flags.Parse(args) // Parse exits if a flag is invalid.

@@ -67,6 +67,8 @@ type column struct {
 var columns = []column{
 	{"throughput / PgBouncer", throughput, pgbouncer, true},
 	{"throughput / Odyssey", throughput, odyssey, true},
+	{"throughput / `consistency: user`", throughput, userThree, true},
+	{"throughput / `mode: off`", throughput, offThree, true},
 	{"throughput / direct", throughput, direct, false},
 	{"proxy CPU / PgBouncer", perUnit, pgbouncer, false},
 	{"proxy CPU / Odyssey", perUnit, odyssey, false},
@@ -75,6 +77,28 @@ var columns = []column{
 
 // latencyColumn is shown only with a workload of fixed rate. Otherwise the latency follows from the throughput.
 var latencyColumn = column{"median latency / PgBouncer", p50, pgbouncer, false}
+
+// conditions returns the paragraph that precedes a table.
+func (p *report) conditions() string {
+	return fmt.Sprintf("\nMachine: %s.\nSoftware: %s.\n%s.\n\n", p.Machine, strings.Join(p.Programs, "; "), p.Method)
+}
+
+// defaultRatios returns the first table of docs/benchmarks.md, or "" if none of its rows was measured.
+func (p *report) defaultRatios(cases []string) string {
+	w := &strings.Builder{}
+	for _, name := range cases {
+		base, one, three := p.find(name, pgbouncer), p.find(name, defaultOne), p.find(name, defaultThree)
+		if base != nil && one != nil && three != nil {
+			fmt.Fprintf(w, "| %s | %s | %s | %s | %s |\n", name, throughput.ratioCell(one, base, true), throughput.ratioCell(three, base, true),
+				perUnit.ratioCell(one, base, false), perUnit.ratioCell(three, base, false))
+		}
+	}
+	if w.Len() == 0 {
+		return ""
+	}
+	return p.conditions() + "| workload | throughput / PgBouncer, one server | three servers | proxy CPU / PgBouncer, one server | three servers |\n" +
+		"|---|--:|--:|--:|--:|\n" + w.String()
+}
 
 // ratioTable returns a table for docs/benchmarks.md. It has the columns whose base was measured.
 func (p *report) ratioTable() string {
@@ -85,7 +109,7 @@ func (p *report) ratioTable() string {
 		shown = append(shown, latencyColumn)
 	}
 	w := &strings.Builder{}
-	fmt.Fprintf(w, "\nMachine: %s.\nSoftware: %s.\n%s.\n\n| workload | system |", p.Machine, strings.Join(p.Programs, "; "), p.Method)
+	fmt.Fprint(w, p.conditions(), "| workload | system |")
 	for _, c := range shown {
 		fmt.Fprintf(w, " %s |", c.title)
 	}

@@ -88,7 +88,7 @@ func newReport(ctx context.Context, b *testbed) *report {
 		Started: time.Now().UTC().Truncate(time.Second),
 		Machine: fmt.Sprintf("%d CPUs", runtime.NumCPU()),
 		Method: fmt.Sprintf("Each figure is the median of %d rounds of %.0f s, at pgbench scale %d, with shared_buffers in %s pages. "+
-			"Event loops of pgproxy and worker threads of Odyssey: %d, unless CPUs are imitated",
+			"Event loops of pgproxy and worker threads of Odyssey: %d, unless CPUs are imitated or pgproxy keeps its defaults",
 			b.rounds, b.duration.Seconds(), scale, map[bool]string{true: "huge", false: "ordinary"}[b.hugePages], b.loops),
 	}
 	if fs, err := procfs.NewDefaultFS(); err == nil {
@@ -141,6 +141,10 @@ func (p *report) add(c benchCase, system string, m measurement) {
 
 // publish prints the tables and the verdicts, and writes the files. It returns an error if a target was missed.
 func (p *report) publish(w io.Writer, o options) error {
+	defaults := p.defaultRatios(defaultCases(o))
+	if defaults != "" {
+		fmt.Fprint(w, "\n### Without any option\n", defaults)
+	}
 	fmt.Fprintf(w, "%s%s\n### Ratios\n%s\n", p.markdown(), p.otherTable(), p.ratioTable())
 	err := errors.Join(p.judge(w, targets(o)), p.write(o.output))
 	if o.markdown != "" {
@@ -149,7 +153,11 @@ func (p *report) publish(w io.Writer, o options) error {
 			if marker == databasesTable {
 				part.Method = databasesMethod(o)
 			}
-			err = errors.Join(err, document.Fill(o.markdown, marker, part.ratioTable()+"\n"))
+			text := part.ratioTable()
+			if marker == defaultsTable {
+				text = defaults
+			}
+			err = errors.Join(err, document.Fill(o.markdown, marker, text+"\n"))
 		}
 	}
 	return err

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// A selection lists the systems that run each case. A system in a case costs 35 seconds, or 100 with many clients.
+// A selection lists the systems that run each case. A system in a case costs 25 seconds, or 70 with many clients.
 type selection map[string][]string
 
 func (s selection) has(benchCase, system string) bool { return slices.Contains(s[benchCase], system) }
@@ -20,29 +20,47 @@ func (s selection) all(f func(benchCase, system string) bool) bool {
 	return true
 }
 
+const defaultsTable = "defaults"
+
+// defaultCases returns the rows of the first table, which shows what a user gets without any option.
+func defaultCases(o options) []string {
+	return []string{
+		selectCase, simpleSelectCase, "select extended, c=1", "select simple, c=64", rangeCase,
+		joinCase, simpleJoinCase, scalingCase, pageCase, tpcbCase, simpleTPCBCase, tlsReadCase, tlsWriteCase,
+		resultCase, copyOutCase, copyInCase,
+		crowdCase(o.crowd/5, "extended"), crowdCase(o.crowd, "simple"), ecdsaLoginCase, stormCase(o, ecdsaKey),
+	}
+}
+
 // manualTables returns the tables of docs/benchmarks.md by the names of their markers. Each must take less than
-// 30 minutes.
+// 30 minutes. A measurement that several tables have is made once.
 func manualTables(o options) map[string]selection {
+	defaults := selection{}
+	for _, name := range defaultCases(o) {
+		defaults[name] = []string{pgbouncer, defaultOne, defaultThree}
+	}
 	return map[string]selection{
+		defaultsTable: defaults,
+		"fresh": {
+			scalingCase:      {defaultThree, userThree},
+			mixedScalingCase: {defaultThree, userThree},
+			seriesCase:       {defaultThree, offThree},
+			busySeriesCase:   {defaultThree, offThree},
+		},
 		databasesTable: {databasesCase(o): {pgbouncer, pgproxyP}},
 		"bench": {
-			"select simple, c=64":                  {pgbouncer, pgproxy},
-			selectCase:                             {direct, pgbouncer, pgproxy, pgproxyP, preparing},
-			joinCase:                               {direct, pgbouncer, preparing},
-			simpleJoinCase:                         {pgbouncer, frameworks},
-			pageCase:                               {pgbouncer, frameworks},
-			simplePageCase:                         {pgbouncer, frameworks},
-			formCase:                               {pgbouncer, frameworks},
-			slowPageCase:                           {pgbouncer, frameworks},
-			scalingCase:                            {pgbouncer, pgpool, pgproxy},
-			transactionsCase:                       {pgbouncer, pgpool, untilWrite},
-			"tpc-b, c=16":                          {pgbouncer, pgproxy},
-			"connect per transaction, scram, c=16": {pgbouncer, pgproxy},
-			"result of 200 MB":                     {pgbouncer, pgproxy},
-			crowdCase(o, "simple"):                 {pgbouncer, pgproxy, equalPools},
+			selectCase:       {direct, pgbouncer, pgproxyP, preparing},
+			joinCase:         {direct, pgbouncer, preparing},
+			simpleJoinCase:   {pgbouncer, frameworks},
+			pageCase:         {pgbouncer, frameworks},
+			simplePageCase:   {pgbouncer, frameworks},
+			formCase:         {pgbouncer, frameworks},
+			slowPageCase:     {pgbouncer, frameworks},
+			scalingCase:      {pgbouncer, pgpool, defaultThree},
+			transactionsCase: {pgbouncer, pgpool, untilWrite},
 		},
 		"odyssey": {
-			selectCase:        {odyssey, pgproxyP, preparing}, // The first table compares these with PgBouncer.
+			selectCase:        {odyssey, pgproxyP, preparing}, // The table "bench" compares these with PgBouncer.
 			tenantCase:        {pgbouncer, odyssey, oneStandby},
 			tenantScalingCase: {pgbouncer, odyssey, threeServers},
 		},
@@ -51,13 +69,9 @@ func manualTables(o options) map[string]selection {
 			saturatedCase: {pgbouncer, pgproxyP, pgproxy1},
 		},
 		"overload": {
-			stormCase(o, rsaKey):   {pgbouncer, pgproxyP},
-			stormCase(o, ecdsaKey): {pgbouncer, pgproxyP},
-			rsaLoginCase:           {pgbouncer, pgproxyP},
-			ecdsaLoginCase:         {pgbouncer, pgproxyP},
-			lockCase(o):            {pgbouncer, pgproxyP},
-			tlsReadCase:            {pgbouncer, pgproxyP},
-			tlsWriteCase:           {pgbouncer, pgproxyP},
+			stormCase(o, rsaKey): {pgbouncer, pgproxyP},
+			rsaLoginCase:         {pgbouncer, pgproxyP},
+			lockCase(o):          {pgbouncer, pgproxyP},
 		},
 	}
 }
@@ -69,7 +83,7 @@ var comparison = selection{
 	pageCase:         {frameworks},
 	transactionsCase: {untilWrite},
 	formCase:         {frameworks},
-	"tpc-b, c=16":    {pgproxy},
+	simpleTPCBCase:   {pgproxy},
 }
 
 // defaults returns what is measured without the flags -run and -systems.

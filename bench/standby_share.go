@@ -10,15 +10,7 @@ import (
 // countStatements is a setup that makes pg_stat_statements count on all servers. Unlike the statistics of tables,
 // which a server process reports up to ten seconds late, these counts belong to the run that has just ended.
 func countStatements(ctx context.Context, b *testbed) (undo func() error, err error) {
-	set := func(ctx context.Context, value string) (err error) {
-		for _, s := range b.Servers {
-			err = errors.Join(err,
-				s.Exec(ctx, "postgres", "ALTER SYSTEM SET compute_query_id = "+value),
-				s.Exec(ctx, "postgres", "SELECT pg_reload_conf()"))
-		}
-		return err
-	}
-	return func() error { return set(context.WithoutCancel(ctx), "off") }, set(ctx, "on")
+	return func() error { return b.set(context.WithoutCancel(ctx), "compute_query_id = off") }, b.set(ctx, "compute_query_id = on")
 }
 
 // withStandbyShare returns a load that also measures which share of the reads of l the standbys answered. The case

@@ -30,6 +30,10 @@ const (
 	odyssey      = "odyssey"
 	haproxy      = "haproxy"
 	pgproxy      = "pgproxy"
+	defaultOne   = "pgproxy-one"
+	defaultThree = "pgproxy-three"
+	userThree    = "pgproxy-three-user"
+	offThree     = "pgproxy-three-off"
 	pgproxyS     = "pgproxy-session"
 	pgproxyP     = "pgproxy-primary"
 	pgproxy1     = "pgproxy-1loop"
@@ -48,7 +52,7 @@ const otherSuffix = "-other"
 
 // commands maps each program to the command that runs it in the foreground, from the system's directory.
 var commands = map[string]string{
-	pgbouncer: "pgbouncer -q pgbouncer.ini",
+	pgbouncer: "pgbouncer pgbouncer.ini",
 	pgpool:    "pgpool -n -f pgpool.conf -a hba -F /dev/null",
 	odyssey:   "odyssey odyssey.conf",
 	haproxy:   "haproxy -db -f haproxy.cfg",
@@ -61,10 +65,13 @@ type system struct {
 	name    string
 	Mode    string // pool mode: "transaction", "session", or empty if not applicable
 	Size    int    // pool size per server
-	Balance string // pgproxy's balance.mode
+	Balance string // pgproxy's balance.mode; empty means the default
 	Loops   int    // pgproxy's listen.loops, or the number of Odyssey's worker threads
 	Driver  string // pgproxy's listen.driver; empty means the default
 	Clients int    // maximum number of clients
+
+	Defaults    bool   // true if pgproxy keeps its defaults instead of Size, Loops, Driver and Clients
+	Consistency string // pgproxy's balance.consistency; empty means the default
 
 	Prepare    bool // true if pool.prepare applies to all clients
 	Constants  bool // true if it also applies to simple queries
@@ -93,6 +100,10 @@ func systems(size, clients, loops int) []*system {
 		{name: pgpool},
 		{name: odyssey, Mode: "transaction", Size: size},
 		{name: haproxy},
+		{name: defaultOne, Mode: "session", Defaults: true, oneServer: true},
+		{name: defaultThree, Mode: "session", Defaults: true},
+		{name: userThree, Mode: "session", Defaults: true, Balance: "statement", Consistency: "user"},
+		{name: offThree, Mode: "session", Defaults: true, Balance: "off"},
 		{name: pgproxy, Mode: "transaction", Size: size, Balance: "statement"},
 		{name: pgproxyS, Mode: "session", Size: 50, Balance: "statement"},
 		{name: pgproxyP, Mode: "transaction", Size: size, Balance: "off"}, // primary only, like PgBouncer
@@ -117,6 +128,17 @@ func systems(size, clients, loops int) []*system {
 		}
 	}
 	return withOthers
+}
+
+// forCrowds puts the systems that keep pgproxy's defaults into transaction mode, because the servers cannot have a
+// connection for each client of a crowd.
+func forCrowds(all []*system) []*system {
+	for _, s := range all {
+		if s.Defaults {
+			s.Mode = "transaction"
+		}
+	}
+	return all
 }
 
 func systemNames() (names []string) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"text/tabwriter"
 	"time"
 )
@@ -21,7 +22,13 @@ type target struct {
 // targets returns pgproxy's performance targets. They guard against regressions, so each must hold on any idle
 // machine. Ratios differ by about a fifth between machines, and the bounds leave about that margin or more.
 func targets(o options) []target {
-	return []target{
+	all := []target{
+		{selectCase, throughput, defaultOne, pgbouncer, 1},
+		{simpleSelectCase, throughput, defaultOne, pgbouncer, 0.8},
+		{scalingCase, throughput, defaultThree, userThree, 0.8},
+		{mixedScalingCase, throughput, defaultThree, userThree, 0.8},
+		{seriesCase, throughput, defaultThree, offThree, 0.7},
+		{busySeriesCase, throughput, defaultThree, offThree, 0.7},
 		{selectCase, perUnit, pgproxyP, pgbouncer, 1.8},
 		{selectCase, throughput, preparing, pgbouncer, 1},
 		{joinCase, throughput, preparing, pgbouncer, 1.65},
@@ -31,28 +38,35 @@ func targets(o options) []target {
 		{simplePageCase, throughput, frameworks, pgbouncer, 1.4},
 		{formCase, throughput, frameworks, pgbouncer, 0.95},
 		{slowPageCase, throughput, frameworks, pgbouncer, 3},
-		{scalingCase, throughput, pgproxy, pgbouncer, 2.4},
+		{scalingCase, throughput, defaultThree, pgbouncer, 1.5},
 		{transactionsCase, standbys, untilWrite, "", 50},
 		{tenantCase, throughput, oneStandby, pgbouncer, 0.7},
 		{tenantScalingCase, throughput, threeServers, pgbouncer, 2},
-		{"tpc-b, c=16", throughput, pgproxy, pgbouncer, 0.7},
-		{"connect per transaction, scram, c=16", throughput, pgproxy, pgbouncer, 0.7},
-		{crowdCase(o, "simple"), throughput, equalPools, pgbouncer, 0.55},
-		{crowdCase(o, "simple"), perUnit, equalPools, pgbouncer, 2},
+		{simpleTPCBCase, throughput, defaultThree, pgbouncer, 0.7},
+		{ecdsaLoginCase, throughput, defaultThree, pgbouncer, 0.7},
+		{crowdCase(o.crowd, "simple"), throughput, defaultThree, pgbouncer, 0.55},
+		{crowdCase(o.crowd, "simple"), perUnit, defaultThree, pgbouncer, 2},
 		{pacedCase, perUnit, pgproxyP, pgproxy1, 1.25},
 		{pacedCase, p50, pgproxyP, pgproxy1, 1.25},
 		{saturatedCase, throughput, pgproxyP, pgproxy1, 0.9}, // equal, apart from noise
 		// With RSA, PgBouncer's rate triples if it finishes before the clients' timeout, so the median has no useful bound.
 		{stormCase(o, rsaKey), worstRound, pgproxyP, pgbouncer, 0.35},
-		{stormCase(o, ecdsaKey), throughput, pgproxyP, pgbouncer, 0.9},
-		{stormCase(o, ecdsaKey), worstRound, pgproxyP, pgbouncer, 0.7},
+		{stormCase(o, ecdsaKey), throughput, defaultOne, pgbouncer, 0.9},
+		{stormCase(o, ecdsaKey), worstRound, defaultOne, pgbouncer, 0.7},
 		{rsaLoginCase, perUnit, pgproxyP, pgbouncer, 1.95},
-		{ecdsaLoginCase, perUnit, pgproxyP, pgbouncer, 1.4},
+		{ecdsaLoginCase, perUnit, defaultOne, pgbouncer, 1.4},
 		{lockCase(o), throughput, pgproxyP, "", float64(time.Second / requestInterval)}, // all requests; PgBouncer may serve none
-		{tlsReadCase, throughput, pgproxyP, pgbouncer, 0.95},
-		{tlsWriteCase, throughput, pgproxyP, pgbouncer, 0.95},
+		{tlsReadCase, throughput, defaultOne, pgbouncer, 0.95},
+		{tlsWriteCase, throughput, defaultOne, pgbouncer, 0.95},
 		{databasesCase(o), servers, pgproxyP, pgbouncer, databasesBound(o)},
 	}
+	// Each other row of the first table has the same bound.
+	for _, name := range defaultCases(o) {
+		if !slices.ContainsFunc(all, func(t target) bool { return t.needs(name, defaultOne) && t.metric.name == throughput.name }) {
+			all = append(all, target{name, throughput, defaultOne, pgbouncer, 0.7})
+		}
+	}
+	return all
 }
 
 // needs reports whether t requires a measurement of the given case on the given system.

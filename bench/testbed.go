@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -46,6 +47,7 @@ func (b *testbed) startServers(ctx context.Context) (err error) {
 // roles use SCRAM.
 var schema = `SET ROLE app;
 CREATE UNLOGGED TABLE bench_copy (line text);
+CREATE TABLE bench_log (client int);
 CREATE TABLE bench_beside (id int PRIMARY KEY, n int NOT NULL DEFAULT 0) WITH (fillfactor = 50);
 INSERT INTO bench_beside SELECT generate_series(1, 1000);
 CREATE FUNCTION bench_tenant(aid int) RETURNS text LANGUAGE plpgsql AS
@@ -93,6 +95,14 @@ func (b *testbed) fill(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// set changes a setting of all servers.
+func (b *testbed) set(ctx context.Context, assignment string) (err error) {
+	for _, s := range b.Servers {
+		err = errors.Join(err, s.Exec(ctx, "postgres", "ALTER SYSTEM SET "+assignment), s.Exec(ctx, "postgres", "SELECT pg_reload_conf()"))
+	}
+	return err
 }
 
 // addHugePages asks the kernel to reserve n more huge pages, or to release some if n is negative. It reports

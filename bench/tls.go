@@ -29,13 +29,10 @@ func (e encryption) createCertificate(ctx context.Context, dir string) error {
 	return nil
 }
 
-// offerTLS is a setup that makes the primary accept TLS.
+// offerTLS is a setup that makes the servers accept TLS.
 func offerTLS(ctx context.Context, b *testbed) (undo func() error, err error) {
-	set := func(ctx context.Context, value string) error {
-		return errors.Join(
-			b.Primary().Exec(ctx, "postgres", "ALTER SYSTEM SET ssl = "+value),
-			b.Primary().Exec(ctx, "postgres", "SELECT pg_reload_conf()"))
+	for _, s := range b.Servers {
+		err = errors.Join(err, encryption{}.createCertificate(ctx, s.DataDir))
 	}
-	undo = func() error { return set(context.WithoutCancel(ctx), "off") }
-	return undo, errors.Join(encryption{}.createCertificate(ctx, b.Primary().DataDir), set(ctx, "on"))
+	return func() error { return b.set(context.WithoutCancel(ctx), "ssl = off") }, errors.Join(err, b.set(ctx, "ssl = on"))
 }

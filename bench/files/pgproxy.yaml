@@ -1,20 +1,25 @@
-# Settings not listed here keep their defaults. Connection logging is off, as for the other systems.
+# Settings not listed here keep their defaults.
 name: bench
 data_dir: data
 listen:
   address: "127.0.0.1:{{.Port}}"
+  tls: {cert_file: server.crt, key_file: server.key}
+{{- if .Defaults}}
+{{if eq .Mode "transaction"}}pool: {mode: transaction}{{end}}
+{{- else}}
   max_clients: {{.Clients}}
-  tls: {cert_file: server.crt, key_file: server.key, mode: allow}
   loops: {{.Loops}}
   driver: {{or .Driver "auto"}}
+pool: {mode: {{.Mode}}, size: {{.Size}}, wait: 1m{{if .Prepare}}, prepare: [{ {{- if .Constants}}constants: true{{end -}} }]{{end}}}
+{{- end}}
+{{- if .Balance}}
+balance: {mode: "{{.Balance}}"{{if .UntilWrite}}, transactions: until_write{{end}}{{with .Consistency}}, consistency: {{.}}{{end}}}
+{{- end}}
 {{- if .TLS.ToServers}}
 backend_tls: {mode: require}
 {{- end}}
 auth: {hba_file: hba, password_file: pgproxy.passwords}
 monitor: {user: pgproxy, password_file: monitor.password, database: postgres}
-balance: {mode: "{{.Balance}}"{{if .UntilWrite}}, transactions: until_write{{end}}}
-pool: {mode: {{.Mode}}, size: {{.Size}}, wait: 1m{{if .Prepare}}, prepare: [{ {{- if .Constants}}constants: true{{end -}} }]{{end}}}
-log: {connections: false}
 metrics: {listen: "127.0.0.1:0"}
 pcp: {listen: "", unix_socket: pcp.sock}
 backends:
