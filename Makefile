@@ -52,7 +52,7 @@ package: build $(TOOLS)/nfpm ## build the deb and rpm packages for this machine 
 	scripts/package.sh $(VERSION) $$(go env GOHOSTARCH) bin dist
 	@scripts/warn-old-go.sh "$$(go env GOVERSION)"
 
-# Run make test-release first. SIGNING_KEY signs the files, and adds repositories (see docs/repositories.md).
+# Run make test-release first. SIGNING_KEY signs the files, and adds repositories (see docs/automation.md).
 # Without internet access, set VULNDB=file:///... (see CONTRIBUTING.md).
 release: $(TOOLS)/.release $(TOOLS)/nfpm ## build packages, archives and container images for amd64 and arm64 in dist/
 	@scripts/install-deps.sh release

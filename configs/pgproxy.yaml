@@ -665,7 +665,7 @@ unrouted: allow
   #- {address: 10.77.0.100/24, interface: eth0, mode: "", role: "", fallback: "",
      #check: [], up: [], down: []}
 
-# Commands and webhooks that receive events as JSON (docs/hooks.md). They apply to all
+# Commands and webhooks that receive events as JSON (docs/monitoring.md). They apply to all
 # clusters. By default there are none.
 #on_event:
   # The kinds of events: `failover`, `switchover`, `outage`, `outage_over`, `problem` and

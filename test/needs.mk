@@ -46,7 +46,7 @@ hooks-deps:
 	systemctl --quiet --root=bin/debian-hooks mask exim4.service prometheus-alertmanager.service
 	rm -rf bin/debian-hooks/usr/share/doc/prometheus-alertmanager # its Go example would become a package of this module
 
-# The Debian system on which docs/production.md and docs/repositories.md are tested.
+# The Debian system on which docs/production.md and docs/automation.md are tested.
 tools-deps:
 	scripts/clean-debian.sh bin/debian-tools dnf gnupg apt-utils rpm createrepo-c pgbackrest
 

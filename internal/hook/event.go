@@ -12,7 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster/cause"
 )
 
-// Event is the JSON document that a hook receives. docs/hooks.md describes the fields.
+// Event is the JSON document that a hook receives. docs/monitoring.md describes the fields.
 type Event struct {
 	ID       string             `json:"id"`
 	Kind     cluster.NoticeKind `json:"kind"`

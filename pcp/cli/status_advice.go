@@ -29,7 +29,7 @@ func (s clusterStatus) Advice() string {
 	case unadopted != nil:
 		return "if " + unadopted.Node + " has the current data, " + s.run("adopt "+unadopted.Node)
 	case s.problem("crash_recovery") != nil:
-		return `wait until the crash recovery has ended, or see "Crash recovery" in busy-servers.md`
+		return `wait until the crash recovery has ended, or see "Crash recovery" in failover-details.md`
 	case w.Operation != nil && failing >= 0 && (noPrimary || w.Outage != nil):
 		return "remove the cause of the error on " + s.Trouble[failing].Node + ", whose agent keeps trying"
 	case w.Operation != nil && !stuck && (noPrimary || w.Outage != nil):

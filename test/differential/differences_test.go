@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// documented reports whether got is one of the deviations from PostgreSQL that docs/session-state.md and
+// documented reports whether got is one of the deviations from PostgreSQL that docs/pooling.md and
 // docs/compatibility.md describe.
 func (r *row) documented(m mode, got answer) bool {
 	switch got.code {

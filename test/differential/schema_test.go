@@ -4,7 +4,7 @@ package differential
 // session state.
 //
 // An unset custom setting is NULL on a connection that has never seen it, and an empty string otherwise
-// (docs/session-state.md). The schema treats both alike.
+// (docs/pooling.md). The schema treats both alike.
 const world = `
 DROP SCHEMA IF EXISTS world CASCADE; CREATE SCHEMA world; SET search_path = world;
 CREATE TABLE items (id serial PRIMARY KEY, who text, n int, at timestamp DEFAULT '2020-01-01 12:00', tenant text DEFAULT coalesce(current_setting('app.tenant', true), ''));

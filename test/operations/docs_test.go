@@ -244,10 +244,10 @@ func sources(t *testing.T) string {
 // errors or warnings, both alone and combined with the documented fragments for a witness and for systemctl.
 func TestDocumentedConfigurationLoads(t *testing.T) {
 	doc, _, _ := strings.Cut(readFile(t, root+"/docs/installation-by-hand.md"), "\n## A pooler by hand\n") // see TestPoolerConfigurationLoads
-	doc += readFile(t, root+"/docs/start-stop.md")
+	doc += readFile(t, root+"/docs/administration.md")
 	blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(doc, -1)
 	if len(blocks) != 3 {
-		t.Fatalf("%d yaml blocks in docs/installation-by-hand.md and docs/start-stop.md, want the three hosts, the witness and the commands of systemctl", len(blocks))
+		t.Fatalf("%d yaml blocks in docs/installation-by-hand.md and docs/administration.md, want the three hosts, the witness and the commands of systemctl", len(blocks))
 	}
 	whole := blocks[0][1]
 	parse := func(what, text string) {

@@ -28,7 +28,7 @@ const (
 )
 
 // TestNothingLeaks puts marked passwords and names into pgproxy's inputs and provokes errors that could quote
-// them. It then checks each output against the table in docs/security-details.md. TestStatusPortShowsNoText in
+// them. It then checks each output against the table in docs/security.md. TestStatusPortShowsNoText in
 // cmd/pgproxy covers the remaining kinds of problems.
 func TestNothingLeaks(t *testing.T) {
 	dir := t.TempDir()

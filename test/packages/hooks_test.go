@@ -40,10 +40,10 @@ func TestHookRecipes(t *testing.T) {
 	m.wait("Alertmanager is ready", "", "curl -sf http://127.0.0.1:9093/-/ready")
 
 	const config = "/etc/pgproxy/pgproxy.yaml"
-	entries := m.recipe(section(t, "hooks.md", "Mail", "`/usr/local/bin/"), "dba@example.com", "postgres@localhost") +
-		m.recipe(section(t, "hooks.md", "Alertmanager", "`/usr/local/bin/"))
+	entries := m.recipe(section(t, "monitoring.md", "Mail", "`/usr/local/bin/"), "dba@example.com", "postgres@localhost") +
+		m.recipe(section(t, "monitoring.md", "Alertmanager", "`/usr/local/bin/"))
 	m.runWithInput("on_event:\n"+entries, "cat >>"+config+"; pgproxy reload")
-	test := documented(t, "hooks.md", "Testing the hooks", "sudo pgproxy events test")
+	test := documented(t, "monitoring.md", "Testing the hooks", "sudo pgproxy events test")
 	if got, want := m.run(test), "h1 delivered a test event to on_event[0], on_event[1]\n"; got != want {
 		t.Errorf("%s prints %q, want %q", test, got, want)
 	}

@@ -79,7 +79,7 @@ func (l *life) found() {
 
 // setRebuildCommand follows the manual's recipe for pgBackRest.
 func (l *life) setRebuildCommand() {
-	p := readProcedure(l.t, "backup-tools.md", "Rebuild from a backup")
+	p := readProcedure(l.t, "backups.md", "Rebuild from a backup")
 	l.sh("h1", p.step(1))
 	l.want.settings["restore_command"] = "pgbackrest --stanza=main archive-get %f %p"
 	for _, name := range l.names() {

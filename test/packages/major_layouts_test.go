@@ -130,7 +130,7 @@ func TestMajorByHand(t *testing.T) {
 	eachLayout(t, func(t *testing.T, y majorLayout) {
 		s := newLayoutSite(t, y)
 		h1, h2 := s.hosts["h1"], s.hosts["h2"]
-		p := readProcedure(t, "upgrade-details.md", "Major upgrade by hand")
+		p := readProcedure(t, "upgrades.md", "Major upgrade by hand")
 		variables, debianOnly := p.step(2), p.step(6)
 		if y.unit == "" {
 			s.onServers(func(m *machine) { m.follow("", p.step(1)) })

@@ -51,7 +51,7 @@ func (s *site) minorUpgrade() {
 }
 
 func (s *site) secondSite() {
-	p := readProcedure(s.t, "external-standbys.md", "A standby at a second site")
+	p := readProcedure(s.t, "external-replication.md", "A standby at a second site")
 	s.makePrimary("h2")
 	h1, far := s.hosts["h1"], boot(s.t, s.lab, "h5", debian)
 	defer s.extendAll("vip:\n" + p.step(1))()
@@ -92,12 +92,12 @@ func (s *site) changeSettings() {
 func (s *site) excludeAndNotify() {
 	s.makePrimary("h1")
 	h1 := s.hosts["h1"]
-	notify := readProcedure(s.t, "administration.md", "Send a message after a failover")
+	notify := readProcedure(s.t, "monitoring.md", "Send a message after a failover")
 	s.everywhere(notify.step(1))
 	h1.follow("", notify.step(2))
 	defer h1.run("pgproxy config unset on_event")
 
-	exclude := readProcedure(s.t, "administration.md", "Prefer or exclude a standby")
+	exclude := readProcedure(s.t, "failover.md", "Prefer or exclude a standby")
 	s.each(func(m *machine) {
 		m.edit(func(file document) {
 			for _, b := range file["backends"].([]any) {

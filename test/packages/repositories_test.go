@@ -47,7 +47,7 @@ func (m *machine) signRelease(version string) {
 	m.runWithInput(string(archive), "cd /srv && rm -rf dist && tar -x && scripts/sign-release.sh throwaway dist")
 }
 
-// TestSignedRepositories follows docs/repositories.md with a throwaway key. apt, dnf and the checksums must refuse
+// TestSignedRepositories follows docs/automation.md with a throwaway key. apt, dnf and the checksums must refuse
 // altered files.
 func TestSignedRepositories(t *testing.T) {
 	pgtest.Long(t)
@@ -80,7 +80,7 @@ func TestSignedRepositories(t *testing.T) {
 	}
 
 	const debVersion = "dpkg-query -W -f '${Version}' pgproxy"
-	apt := readProcedure(t, "repositories.md", "apt")
+	apt := readProcedure(t, "automation.md", "apt")
 	// apt keeps the refused file, and would use it again if the intact one had the same time and size.
 	refuses(clean, "cd repository/apt && sed -i s/^Label/label/ InRelease && touch -d yesterday InRelease", apt.step(1, "URL", url), "BADSIG")
 	clean.run(apt.step(1, "URL", url))
@@ -90,7 +90,7 @@ func TestSignedRepositories(t *testing.T) {
 	clean.run(apt.step(2))
 	wantVersion(clean, debVersion, "1.0.1")
 
-	dnf := readProcedure(t, "repositories.md", "dnf")
+	dnf := readProcedure(t, "automation.md", "dnf")
 	tools.run(dnf.step(1))
 	tools.runWithInput(dnf.step(2, "URL", url), "install -D /dev/stdin /etc/yum.repos.d/pgproxy.repo")
 	install := "rm -rf /var/cache/dnf; " + dnf.step(3, " -y", " -y --releasever 9")
@@ -100,7 +100,7 @@ func TestSignedRepositories(t *testing.T) {
 	tools.run(install)
 	wantVersion(tools, "rpm -q --queryformat '%{VERSION}' pgproxy", "1.0.1")
 
-	verify := "cd /srv/dist && " + documented(t, "repositories.md", "Single files", "gpg")
+	verify := "cd /srv/dist && " + documented(t, "automation.md", "Single files", "gpg")
 	refuses(tools, damage("*.deb"), verify, "FAILED")
 	refuses(tools, damage("*.deb")+" && sha256sum *.deb >SHA256SUMS", verify, "BAD signature")
 	tools.run(verify)

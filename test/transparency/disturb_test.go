@@ -55,7 +55,7 @@ func newDisturber(t *testing.T, p *proxytest.Proxy, seed uint64) *disturber {
 		t.Cleanup(func() { _ = conn.Close(context.Background()) })
 		*c = conn
 	}
-	// pgproxy isolates lastval between sessions only after a client has first called it (docs/session-state.md).
+	// pgproxy isolates lastval between sessions only after a client has first called it (docs/pooling.md).
 	if _, err := d.plain.Exec(t.Context(), "SELECT lastval()").ReadAll(); err == nil {
 		t.Error("a session that has used no sequence has a last value")
 	}

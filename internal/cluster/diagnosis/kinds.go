@@ -12,7 +12,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "not_adopted", Public: public.Name,
-		Meaning: "[Another tool manages the servers](external.md), and pgproxy cannot tell that this running primary has the current data. Clients cannot write.",
+		Meaning: "[Another tool manages the servers](patroni.md#servers-that-another-tool-manages), and pgproxy cannot tell that this running primary has the current data. Clients cannot write.",
 		Remedy:  "Check the server, and run `pgproxy adopt` as the message says.",
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "The primary $backend gets no writes until an operator adopts it"},
 	},
@@ -44,13 +44,13 @@ var Kinds = []Kind{
 	{
 		Name: "cannot_serve", Public: public.Text,
 		Meaning: "One member cannot serve clients, although the cluster works.",
-		Remedy:  "Repair what the message names: the member's `data_dir`, its monitor password, its link to the primary, or a conflict with the [shared configuration](shared-configuration.md#a-member-that-cannot-apply-it).",
+		Remedy:  "Repair what the message names: the member's `data_dir`, its monitor password, its link to the primary, or a conflict with the [shared configuration](configuration.md#a-member-that-cannot-apply-it).",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot serve clients"},
 	},
 	{
 		Name: "certificate_rejected", Text: "a certificate fails verification on %s", Public: unchanged,
 		Meaning: "The certificate of a server or an LDAP server has expired, has an unknown CA or names another host. New connections fail, or use no TLS if `backend_tls.mode` is `prefer`.",
-		Remedy:  "[Install a valid certificate](security-details.md#expiring-certificates) and reload that server, or correct the file of CAs.",
+		Remedy:  "[Install a valid certificate](security.md#expiring-certificates) and reload that server, or correct the file of CAs.",
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "A certificate for $backend$member fails verification"},
 	},
 	{
@@ -88,25 +88,25 @@ var Kinds = []Kind{
 	{
 		Name: "crash_recovery", Public: unchanged,
 		Text:    "the primary is in %s",
-		Meaning: "The primary is replaying its WAL [after a crash](busy-servers.md#crash-recovery), and accepts no connections.",
+		Meaning: "The primary is replaying its WAL [after a crash](failover-details.md#crash-recovery), and accepts no connections.",
 		Remedy:  "Wait, which loses nothing, or run the command that the problem names.",
 	},
 	{
 		Name: "work_stalled", Public: unchanged,
 		Text:    "the %s has stopped making progress; check the server log and the disk",
-		Meaning: "A checkpoint, shutdown, start, crash recovery or promotion has made no [progress](busy-servers.md#time-limits) for 30 s, or a rewind or copy for five minutes.",
+		Meaning: "A checkpoint, shutdown, start, crash recovery or promotion has made no [progress](failover-details.md#time-limits) for 30 s, or a rewind or copy for five minutes.",
 		Remedy:  "Check the server log and the disk. For a copy, also check the primary and the network.",
 	},
 	{
 		Name: "replay_slow", Public: unchanged,
 		Text:    "a failover would be slow, because every standby has much WAL to replay: %s",
-		Meaning: "Every standby that can be promoted needs longer than `hold.timeout`, and longer than 30 s, to [replay its WAL](busy-servers.md#standbys-with-a-backlog).",
+		Meaning: "Every standby that can be promoted needs longer than `hold.timeout`, and longer than 30 s, to [replay its WAL](failover.md#standbys-with-a-backlog).",
 		Remedy:  "Write more slowly, or give a standby faster storage or fewer reads.",
 	},
 	{
 		Name:    "vacuum_held",
 		Text:    "the slot of the absent standby holds back vacuum on the primary, and pgproxy cannot release it: %s",
-		Meaning: "The primary's agent could not [release the xmin](busy-servers.md#absent-standbys-and-vacuum) of the slot, so tables grow.",
+		Meaning: "The primary's agent could not [release the xmin](replication.md#absent-standbys-and-vacuum) of the slot, so tables grow.",
 		Remedy:  "Admit a local replication connection in `pg_hba.conf`, bring the standby back, or drop the slot.",
 	},
 	{
@@ -129,7 +129,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "commits_kept", Public: public.Always("may have commits that the cluster lacks"),
-		Meaning: "A returning server has more commits that the cluster lacks than [`failover.max_loss`](failover.md#the-limit-on-lost-commits) lets pgproxy delete.",
+		Meaning: "A returning server has more commits that the cluster lacks than [`failover.max_loss`](replication.md#the-limit-on-lost-commits) lets pgproxy delete.",
 		Remedy:  "[Save those rows](troubleshooting.md#a-server-keeps-commits), and run `pgproxy recover`.",
 		Alert:   Alert{Level: "warning", Summary: "$backend is quarantined with commits that the cluster lacks"},
 	},
@@ -141,7 +141,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "impostor", Public: public.Always("an unknown server streams with the slot or the name of a standby " + public.Hidden),
-		Meaning: "An [unknown server](replication-details.md#standby-identity) streams with a standby's name or slot.",
+		Meaning: "An [unknown server](replication.md#standby-identity) streams with a standby's name or slot.",
 		Remedy:  "Stop that server, or give it its own name and slot.",
 		Alert:   Alert{Level: "warning", Summary: "An unknown server streams from $backend with the slot or the name of a standby"},
 	},
@@ -284,14 +284,14 @@ var Kinds = []Kind{
 	{
 		Name: "connections_blocked", Public: unchanged,
 		Text:    "its open connections work, but it cannot open a new one to %s; check the firewalls",
-		Meaning: "A firewall [admits no new connection](failover.md#a-host-that-is-half-there), or a server is too busy to accept one.",
+		Meaning: "A firewall [admits no new connection](failover-details.md#firewalls-and-mtu-faults), or a server is too busy to accept one.",
 		Remedy:  "Restore the firewall's rules on both hosts, and exempt the members from a [rate limit](networks.md#firewalls-that-limit-new-connections).",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot open a new connection to another host"},
 	},
 	{
 		Name: "large_packets_lost", Public: unchanged,
 		Text:    "small packets pass, but it cannot exchange large ones with %s; check the MTU of the interfaces and switches",
-		Meaning: "A network [drops large packets](failover.md#a-host-that-is-half-there) without reporting that, or is very slow.",
+		Meaning: "A network [drops large packets](failover-details.md#firewalls-and-mtu-faults) without reporting that, or is very slow.",
 		Remedy:  "Find the limit with `ping -M do -s SIZE`, and repair the switch or lower the MTU.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot exchange large packets with another host"},
 	},
@@ -368,7 +368,7 @@ var Kinds = []Kind{
 	{
 		Name:    "wrong_boot",
 		Text:    "the next boot would go wrong: %s",
-		Meaning: "`pgproxy.service` is disabled or masked, or the server's [own unit](start-stop.md#systemd) is enabled.",
+		Meaning: "`pgproxy.service` is disabled or masked, or the server's [own unit](administration.md#systemd) is enabled.",
 		Remedy:  "Run the `systemctl` command that the message names.",
 		Alert:   Alert{Level: "warning", For: "5m", Summary: "systemd would start the wrong units at the next boot of $member"},
 	},
@@ -400,7 +400,7 @@ var Kinds = []Kind{
 	{
 		Name:    "setting_rejected",
 		Text:    "its agent has undone a setting, because %s; repair that host, or run pgproxy config set or unset",
-		Meaning: "A [shared setting](shared-configuration.md#values-that-a-server-rejects) has kept the server from starting or from accepting logins, so it runs with the previous value.",
+		Meaning: "A [shared setting](configuration.md#values-that-a-server-rejects) has kept the server from starting or from accepting logins, so it runs with the previous value.",
 		Remedy:  "Install what the message names as missing, and the problem ends by itself. Otherwise correct or remove the value, or repair the host and set the value again.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend has rejected a shared setting"},
 	},
@@ -449,20 +449,20 @@ var Kinds = []Kind{
 	{
 		Name: "slot_lost", Public: unchanged,
 		Text:    "the logical slot %s; give each consumer a new copy of the data, and run pgproxy slots forget NAME",
-		Meaning: "A [logical slot](logical-slots.md#a-lost-slot) has not survived a change of the primary, or PostgreSQL has invalidated it. Its consumer may have missed commits, even if a slot of that name exists again.",
+		Meaning: "A [logical slot](external-replication.md#a-lost-slot) has not survived a change of the primary, or PostgreSQL has invalidated it. Its consumer may have missed commits, even if a slot of that name exists again.",
 		Remedy:  "Give the consumer a new slot and a new copy of the data. Then run `pgproxy slots forget NAME`.",
 		Alert:   Alert{Level: "warning", Summary: "A logical replication slot was lost"},
 	},
 	{
 		Name: "slot_unprotected", Public: unchanged,
 		Text:    "a failover could lose a protected logical slot: %s",
-		Meaning: "Consumers wait for no standby, or a standby has had no ready copy of a [protected slot](logical-slots.md#copies) for a minute.",
+		Meaning: "Consumers wait for no standby, or a standby has had no ready copy of a [protected slot](external-replication.md#copies) for a minute.",
 		Remedy:  "Bring a standby back, or start the consumer. The standby's server log says why a copy is not ready.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "A failover of $backend could lose a logical replication slot"},
 	},
 	{
 		Name:    "receiver_lost",
-		Meaning: "An [external receiver](external-standbys.md#external-standbys-and-wal-receivers) has not resumed since the primary changed. It is offline, or has WAL that the new primary lacks.",
+		Meaning: "An [external receiver](external-replication.md#external-standbys-and-wal-receivers) has not resumed since the primary changed. It is offline, or has WAL that the new primary lacks.",
 		Remedy:  "Rebuild the receiver, or drop its slot.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "An external WAL receiver does not follow $backend"},
 	},
@@ -505,14 +505,14 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "hook_failing", Text: "events are not delivered: %s; correct the hook, and run pgproxy events test on that member",
-		Meaning: "A [hook](hooks.md) has failed four times in a row on a member, the member has given up an event, or no member has the hook's program. " +
+		Meaning: "A [hook](monitoring.md#commands-and-webhooks) has failed four times in a row on a member, the member has given up an event, or no member has the hook's program. " +
 			"The problem ends when that member delivers an event to the hook, when a reload removes the hook, or at a restart.",
 		Remedy: "Remove the cause in the message, and run `pgproxy events test` on that member.",
 		Alert:  Alert{Level: "warning", For: "1m", Summary: "$member cannot deliver events to a hook"},
 	},
 	{
 		Name: "certificate_expires", Public: public.PathUntil,
-		Meaning: "A [certificate on which connections depend](security-details.md#expiring-certificates) has less than a week and less than a fifth of its lifetime left.",
+		Meaning: "A [certificate on which connections depend](security.md#expiring-certificates) has less than a week and less than a fifth of its lifetime left.",
 		Remedy:  "Renew the certificate. pgproxy loads its own files automatically. If PostgreSQL uses the certificate, also reload that server with `SELECT pg_reload_conf()`.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "A certificate for $backend$member is about to expire"},
 	},
@@ -554,7 +554,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: "command_line", Severity: Note,
-		Meaning: "The server's [command line](start-stop.md#how-pgproxy-starts-postgresql) overrides a setting in its configuration files.",
+		Meaning: "The server's [command line](administration.md#how-pgproxy-starts-postgresql) overrides a setting in its configuration files.",
 		Remedy:  "Move the option into a configuration file.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "The command line of $backend overrides its configuration files"},
 	},
@@ -579,7 +579,7 @@ var Kinds = []Kind{
 	{
 		Name: "server_in_unit", Severity: Note, Public: public.Always("the unit of its package " + public.Hidden),
 		Text:    "an update of PostgreSQL would stop the primary and cause a failover, because it runs in %s",
-		Meaning: "The primary runs in its package's [systemd unit](start-stop.md#systemd), which the package stops during a [minor update](upgrades.md#postgresql-minor-upgrade).",
+		Meaning: "The primary runs in its package's [systemd unit](administration.md#systemd), which the package stops during a [minor update](upgrades.md#postgresql-minor-upgrade).",
 		Remedy:  "Run `pgproxy restart` before the next update.",
 	},
 	{
@@ -621,14 +621,14 @@ var Kinds = []Kind{
 	{
 		Name: "settings_differ", Severity: Note,
 		Text:    "its settings differ from those of the primary: %s",
-		Meaning: "A standby runs with [other settings or HBA rules](shared-configuration.md#compare-the-hosts) than the primary.",
+		Meaning: "A standby runs with [other settings or HBA rules](configuration.md#compare-the-hosts) than the primary.",
 		Remedy:  "Run `pgproxy config diff`. Make the settings equal, unless the difference is intended.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "$backend runs with other settings than the primary"},
 	},
 	{
 		Name: "delayed_feedback", Severity: Note,
 		Text:    "this delayed standby holds back vacuum on the primary; on it, run ALTER SYSTEM SET hot_standby_feedback = off and SELECT pg_reload_conf()",
-		Meaning: "A standby with `recovery_min_apply_delay` has [`hot_standby_feedback`](load-balancing-details.md#recovery-conflicts) on, so the primary keeps dead rows for the whole delay.",
+		Meaning: "A standby with `recovery_min_apply_delay` has [`hot_standby_feedback`](load-balancing.md#recovery-conflicts) on, so the primary keeps dead rows for the whole delay.",
 		Remedy:  "Turn `hot_standby_feedback` off on that standby.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "the delayed standby $backend holds back vacuum"},
 	},
@@ -647,7 +647,7 @@ var Kinds = []Kind{
 	{
 		Name: "members_differ", Severity: Note,
 		Text:    "its configuration differs from that of other members: %s",
-		Meaning: "A member runs with [other keys or client rules](shared-configuration.md#compare-the-hosts) than other members.",
+		Meaning: "A member runs with [other keys or client rules](configuration.md#compare-the-hosts) than other members.",
 		Remedy:  "Run `pgproxy config diff`. Make the values equal, unless the difference is intended.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "$member runs with another configuration than other members"},
 	},
@@ -674,15 +674,15 @@ var Kinds = []Kind{
 	{
 		Name: "server_full", Severity: Note, Public: public.Always("clients"),
 		Text:    "%s got no connection, because the primary or a database was full: raise max_connections or the CONNECTION LIMIT, or use transaction mode",
-		Meaning: "Within the last 10 minutes, a client got no connection because the primary or a database was [full](session-state.md#when-the-server-refuses-connections).",
-		Remedy:  "Raise [`max_connections`](configuration.md#sizing-max_connections) or the database's `CONNECTION LIMIT`, or use transaction mode.",
+		Meaning: "Within the last 10 minutes, a client got no connection because the primary or a database was [full](pooling.md#when-the-server-refuses-connections).",
+		Remedy:  "Raise [`max_connections`](pooling.md#sizing-max_connections) or the database's `CONNECTION LIMIT`, or use transaction mode.",
 		Alert:   Alert{Level: "warning", Summary: "The primary or a database was full and has refused clients"},
 	},
 	{
 		Name: "databases_unwatched", Severity: Note, Public: public.Always("some"),
 		Text: "it watches at most 16 databases for schema changes, and polls %s more: there, a change made elsewhere takes up to 10 s to be noticed, " +
 			"each write causes a reset in transaction mode, and pool.prepare has no effect",
-		Meaning: "The member has [more than 16 databases](load-balancing-details.md#more-than-16-databases) in use, so it treats the further ones as if they had no event trigger.",
+		Meaning: "The member has [more than 16 databases](load-balancing.md#more-than-16-databases) in use, so it treats the further ones as if they had no event trigger.",
 		Remedy:  "None is needed. To have more of them watched, spread them over the members.",
 	},
 	{

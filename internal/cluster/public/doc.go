@@ -1,5 +1,5 @@
 // Package public reduces the cluster state to the part that may be shown without authentication: on the
-// status port without a token, and in systemctl status. docs/security-details.md specifies what each output may
+// status port without a token, and in systemctl status. docs/security.md specifies what each output may
 // contain.
 //
 // Reasons and details that have no code are free text. They may quote an error from a server or a driver, a line

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Privileges is the set of pgproxy's privileges that a child process inherits. docs/security-details.md lists them for each
+// Privileges is the set of pgproxy's privileges that a child process inherits. docs/security.md lists them for each
 // kind of command.
 type Privileges uint8
 

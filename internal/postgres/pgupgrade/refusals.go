@@ -12,7 +12,7 @@ import (
 )
 
 // Manual ends the message that refuses an installation.
-const Manual = `; follow "Major upgrade by hand" in upgrade-details.md instead`
+const Manual = `; follow "Major upgrade by hand" in upgrades.md instead`
 
 // These are the major versions to which an upgrade is tested.
 const (

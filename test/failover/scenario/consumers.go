@@ -38,7 +38,7 @@ type Consumers struct {
 	streamExit string   // why pg_recvlogical last exited by itself; valid after stopStream
 }
 
-// StartConsumers follows "Set up a consumer" in docs/logical-slots.md. The cluster must be healthy and have wal_level
+// StartConsumers follows "Set up a consumer" in docs/external-replication.md. The cluster must be healthy and have wal_level
 // logical. The caller must call Stop, even after an error.
 func StartConsumers(ctx context.Context, cluster *rig.Cluster) (c *Consumers, err error) {
 	password := rand.Text()
@@ -109,7 +109,7 @@ func (c *Consumers) Remove(ctx context.Context, primary *rig.Host, slot string) 
 	}, await.Limit(waitTimeout))
 }
 
-// Renew gives a consumer a new slot and a new copy of the rows ("A lost slot" in docs/logical-slots.md).
+// Renew gives a consumer a new slot and a new copy of the rows ("A lost slot" in docs/external-replication.md).
 func (c *Consumers) Renew(ctx context.Context, primary *rig.Host, slot string) (err error) {
 	if err := c.Remove(ctx, primary, slot); err != nil {
 		return err
