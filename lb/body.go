@@ -20,7 +20,7 @@ func readBody(source, language string, budget *budget) uses {
 }
 
 // bodyTokens returns the tokens of a routine's source code, including the values of strings. clock is
-// factClock if a string may be a relative time such as 'now'. ok is false if the code cannot be tokenized
+// factsOfRelativeTime if a string may be a relative time such as 'now'. ok is false if the code cannot be tokenized
 // reliably or exceeds the budget.
 func bodyTokens(source string, budget *budget) (ts statement, clock facts, ok bool) {
 	l := lexer{s: []byte(source), scs: true, verbatim: true, allVerbatim: true}
@@ -29,7 +29,7 @@ func bodyTokens(source string, budget *budget) (ts statement, clock facts, ok bo
 		return nil, 0, false
 	}
 	if l.flags&flagRelativeTime != 0 {
-		clock = factClock
+		clock = factsOfRelativeTime
 	}
 	ts = paired(budget.decode(l.out))
 	return ts, clock, !budget.exceeded

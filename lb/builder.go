@@ -119,6 +119,10 @@ func (b *graphBuilder) declare(o *object) {
 		}
 		if o.partitioned {
 			b.partitionKey[o.oid] = b.addNode("")
+			b.nodes[read].facts |= factPartitions
+		}
+		if o.indexes != "" {
+			b.keyedTables = append(b.keyedTables, keyedTable{read, o.indexes})
 		}
 		names := b.relations
 		if o.report {
@@ -393,6 +397,11 @@ func (b *graphBuilder) connectInheritance(o *object) {
 	}
 	for i := int32(0); i < nodesPerRelation; i++ {
 		b.addEdge(parent+i, child+i)
+	}
+	for _, n := range []int32{parent, child} {
+		if table := b.keyedTable(n); table != nil {
+			table.indexes = ""
+		}
 	}
 	key, divided := b.partitionKey[o.to]
 	if !divided {

@@ -22,8 +22,9 @@ const (
 // estimateSize computes Catalog.Size.
 func estimateSize(g *graph, objects []*object) int {
 	size := len(objects)*(rowOverhead+int(reflect.TypeFor[object]().Size())) + cap(g.nodes)*int(reflect.TypeFor[node]().Size())
+	size += cap(g.keyedTables) * int(reflect.TypeFor[keyedTable]().Size())
 	for _, o := range objects {
-		size += len(o.name)
+		size += len(o.name) + len(o.indexes)
 		for _, list := range o.uses.lists() {
 			size += stringHeader * cap(*list)
 			for _, name := range *list {

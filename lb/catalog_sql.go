@@ -11,10 +11,14 @@ import "fmt"
 // omits dependencies on built-in objects. Rows that belong to temporary tables are listed too, since
 // filtering them in SQL would cost more than transferring them. Snapshot.List drops them.
 
-// ListQuery lists the relevant system catalog rows. Its columns are the fields of ListedRow.
+// ListQuery lists the relevant system catalog rows. Its columns are the fields of ListedRow. The version of a relation
+// includes those of its indexes and their columns, which have no rows of their own.
 const ListQuery = `
 SELECT 'p', oid, 0::int2, xmin, 0::oid, 0::oid FROM pg_proc
-UNION ALL SELECT 'r', oid, 0, xmin, 0, 0 FROM pg_class
+UNION ALL SELECT 'r', oid, 0, coalesce(((c.xmin::text::int8 + indexes) % 4294967296)::text::xid, c.xmin), 0, 0 FROM pg_class c
+    LEFT JOIN (SELECT indrelid, sum(i.xmin::text::int8 + a.xmin::text::int8) AS indexes
+        FROM pg_index i JOIN pg_attribute a ON attrelid = indrelid AND attnum = ANY (indkey)
+        WHERE indrelid >= 16384 AND attrelid >= 16384 AND attnum > 0 GROUP BY 1) i ON indrelid = oid
     WHERE oid >= 16384 AND relpersistence <> 't' AND relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c')
 UNION ALL SELECT 't', oid, 0, xmin, 0, 0 FROM pg_type
     WHERE oid >= 16384 AND typtype <> 'c' AND (typcategory <> 'A' OR typtype = 'd')
@@ -91,10 +95,16 @@ FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang JOIN pg_type t ON t.oid =
     JOIN pg_namespace n ON n.oid = p.pronamespace WHERE p.oid`,
 
 	// For a relation, Refs holds the row type and its array type. Texts holds relkind, relpersistence,
-	// relrowsecurity and, for a view, its schema.
+	// relrowsecurity, the schema of a view, and keyedTable.indexes.
 	'r': `SELECT oid, relnamespace, relname::text, ARRAY[reltype, coalesce((SELECT t.typarray FROM pg_type t WHERE t.oid = reltype), 0)],
-    ARRAY[relkind::text, relpersistence::text, relrowsecurity::text, CASE WHEN relkind = 'v' THEN relnamespace::regnamespace::text ELSE '' END]
-FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND oid >= 16384 AND oid`,
+    ARRAY[relkind::text, relpersistence::text, relrowsecurity::text, CASE WHEN relkind = 'v' THEN relnamespace::regnamespace::text ELSE '' END,
+          coalesce(CASE WHEN relkind = 'r' AND relhasindex AND NOT relrowsecurity AND NOT relhasrules THEN (
+              SELECT string_agg(concat(
+                  CASE WHEN indisunique AND indisvalid AND indimmediate AND indpred IS NULL AND indexprs IS NULL THEN 'u' ELSE 'i' END,
+                  (SELECT string_agg(chr(9) || attname, '' ORDER BY attnum) FROM pg_attribute
+                   WHERE attrelid = indrelid AND attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1]))), chr(10) ORDER BY indexrelid)
+              FROM pg_index WHERE indrelid = c.oid HAVING bool_or(indisunique)) END, '')]
+FROM pg_class c WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND oid >= 16384 AND oid`,
 
 	// For a type, Refs holds the array type, the base type, the element type and the I/O functions. The
 	// element type of a range is its subtype, and that of a multirange is its range type. Texts holds typtype

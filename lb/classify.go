@@ -146,7 +146,7 @@ func (c *Classifier) verdictAssuming(cat *Catalog, encoding string, fingerprint 
 	settings := true
 	proven := proof{complete: flags&unreliableTokenFlags == 0}
 	if flags&flagRelativeTime != 0 {
-		proven.facts |= factClock
+		proven.facts |= factsOfRelativeTime
 	}
 	v.Quiet = flags&(flagBroken|flagAmbiguousString|flagUnsafeEncoding|flagUnicodeName|flagUnsafeBytes) == 0
 	for i, st := range statements {
@@ -200,6 +200,7 @@ func (c *Classifier) verdictAssuming(cat *Catalog, encoding string, fingerprint 
 			v.Savepoint, v.Rollback, v.TwoPhase = p.savepoint, p.rollback, p.twoPhase
 			v.ValidControl = certain && p.validControl
 			v.Setter = certain && p.setter
+			v.Keyed = v.Quiet && cat != nil && cat.closure.isKeyed(st)
 		}
 	}
 	if b.exceeded {

@@ -64,6 +64,8 @@ type graph struct {
 	overloads map[string][]int32 // see selectedOverloads
 	lookups   map[string]bool    // names of the functions that read spatial_ref_sys (spatial.go)
 	spellings spellings
+
+	keyedTables []keyedTable // sorted by node
 }
 
 // at returns node number n. Negative numbers refer to built-in functions.

@@ -27,6 +27,8 @@ func proven(v *lb.Verdict) string {
 		{"NEEDS-CURRVAL", v.Clean && !v.NoCurrval},
 		{"clock", v.Clock},
 		{"folds", v.Read && v.Folds},
+		{"partitions", v.Read && v.Partitions},
+		{"keyed", v.Keyed},
 		{"reads-any-table", !v.Unknown && v.Read && !v.Reads.Known},
 	} {
 		if w.is {

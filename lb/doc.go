@@ -27,6 +27,7 @@
 // verdict independent of search_path.
 //
 // [Constants] runs the same lexer to find the constants of a read that parameters can replace (constants.go, pieces.go).
+// Only the form of a read by key has a grammar (keyed.go). [Guards] check a prepared read against the schema (guards.go).
 //
 // # Using the catalog
 //

@@ -6,7 +6,7 @@ import (
 )
 
 // facts is a bit set that describes what a statement or database object may do, read or leave in the session.
-type facts uint32
+type facts uint64
 
 const (
 	// factUnproven means that the code is not proven to leave the session unchanged.
@@ -65,8 +65,7 @@ const (
 	// factEscapesReadOnly means that the code may make a read-only transaction read-write, or may write in
 	// spite of it (read_only.go).
 	factEscapesReadOnly
-	// factFolds means that a function is declared IMMUTABLE although it may read a table, the clock or the
-	// state of its server.
+	// factFolds means that a cached plan may keep a value that changes. See Verdict.Folds.
 	factFolds
 	// factNeedsTx means that the code may leave something in its transaction although it counts as a read: it opens
 	// a cursor, or only read_functions says that it changes nothing.
@@ -83,7 +82,12 @@ const (
 	factCurrentSetting
 	// factLocks means that the code may take a session-level advisory lock.
 	factLocks
+	// factPartitions means that the code reads a partitioned table.
+	factPartitions
 )
+
+// factsOfRelativeTime are the facts of a string constant such as 'now', which the parser turns into a fixed time.
+const factsOfRelativeTime = factClock | factFolds
 
 // factsOfSession are the facts about session state that outlasts the transaction. They are ignored for
 // functions listed in balance.session_functions.

@@ -181,8 +181,12 @@ type Verdict struct {
 	// Clock is true if the result may depend on the server's clock.
 	Clock bool
 	// Folds is true if the query may call a function that is declared IMMUTABLE although it reads a table,
-	// the clock or the state of its server. A cached plan may contain an outdated result of that function.
+	// the clock or the state of its server, or has a constant such as 'now'. A cached plan may contain an outdated value.
 	Folds bool
+	// Partitions is true if the query may read a partitioned table. A generic plan locks all its partitions.
+	Partitions bool
+	// Keyed is true if the query is a read by a unique key, whose plan is the same for all values (keyed.go).
+	Keyed bool
 	// NeedsTx is true if the query may open a cursor through a function, or calls one in balance.read_functions. Its
 	// effect inside a transaction is then not proven to be the same as outside.
 	NeedsTx bool

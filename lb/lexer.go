@@ -104,6 +104,7 @@ type lexer struct {
 	verbatim, allVerbatim bool
 	// If namesParameters is true, a parameter becomes a word such as $1 instead of a literal.
 	namesParameters bool
+	untyped         bool // the lexer has read a string constant or NULL
 
 	// If recordOffsets is true, the lexer records where the semicolons and comments are in s.
 	recordOffsets bool
@@ -180,7 +181,11 @@ func (l *lexer) word(i int) int {
 		case next == '&' && (s[i] == 'u' || s[i] == 'U') && i+2 < len(s):
 			switch s[i+2] {
 			case '\'':
-				return l.quoted(i+3, false)
+				end := l.quoted(i+3, false)
+				if bytes.IndexByte(s[i:end], '\\') >= 0 { // Unicode escapes are not decoded, so the value may be any
+					l.flags |= flagRelativeTime
+				}
+				return end
 			case '"': // Unicode escapes are not decoded, so the real name is unknown
 				l.flags |= flagUnicodeName
 				return l.quotedIdent(i + 3)
@@ -196,11 +201,13 @@ func (l *lexer) word(i int) int {
 	switch n := len(out) - start; {
 	case n == 3 && out[start+1] == 'd' && out[start+2] == 'o':
 		l.verbatim = l.verbatim || start == 0 || out[start-1] == ';'
+	case n == 8 && string(out[start+1:]) == "uescape":
+		l.flags |= flagRelativeTime
 	case (n == 5 || n == 6) && !l.verbatim:
 		switch string(out[start+1:]) {
 		case "null", "true", "false": // These reserved words are constants, except as a field name after a dot.
 			if start == 0 || out[start-1] != '.' {
-				l.out = out[:start]
+				l.out, l.untyped = out[:start], l.untyped || out[start+1] == 'n'
 				l.literal()
 			}
 		}
@@ -393,61 +400,6 @@ func (l *lexer) plainString(i int) int {
 	return end
 }
 
-// maxTimeLength is the length of the longest string that PostgreSQL parses as a date or time (MAXDATELEN).
-// Arrays and ranges of them are examined up to maxTimesLength, which keeps large JSON values cheap.
-const (
-	maxTimeLength  = 128
-	maxTimesLength = 2048
-)
-
-// noteRelativeTime sets flagRelativeTime if value may be a relative time.
-func (l *lexer) noteRelativeTime(value []byte) {
-	if MayBeRelativeTime(value) {
-		l.flags |= flagRelativeTime
-	}
-}
-
-// MayBeRelativeTime reports whether the value of a string constant or parameter may be a time such as 'now', which
-// PostgreSQL derives from the start of the transaction.
-func MayBeRelativeTime(value []byte) bool {
-	if len(value) > maxTimeLength {
-		value = bytes.TrimSpace(value)
-	}
-	short := len(value) <= maxTimeLength || len(value) <= maxTimesLength && (value[0] == '{' || value[0] == '[' || value[0] == '(')
-	return short && containsRelativeTime(value)
-}
-
-// containsRelativeTime reports whether a word in value starts with now, today, tomorrow or yesterday (manual,
-// "Special Values"). It must be fast, because it runs for the string constants of every query.
-func containsRelativeTime(value []byte) bool {
-	for i, c := range value {
-		switch c | 0x20 {
-		case 'n', 't', 'y':
-			if i > 0 && (value[i-1]|0x20)-'a' < 26 {
-				continue // not at the start of a word
-			}
-			rest := value[i:]
-			if hasPrefixFold(rest, "now") || hasPrefixFold(rest, "today") || hasPrefixFold(rest, "tomorrow") || hasPrefixFold(rest, "yesterday") {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// hasPrefixFold reports whether s starts with word, ignoring case. word must consist of lower-case letters.
-func hasPrefixFold(s []byte, word string) bool {
-	if len(s) < len(word) {
-		return false
-	}
-	for i := range len(word) {
-		if s[i]|0x20 != word[i] {
-			return false
-		}
-	}
-	return true
-}
-
 // isSimpleString reports whether the contents of a string constant need no decoding other than doubled
 // quotes. Such a constant has no backslash and is not continued on another line.
 func isSimpleString(inside []byte) bool {
@@ -468,23 +420,28 @@ func isSimpleString(inside []byte) bool {
 // quoted reads a string constant, including any segments that continue it on later lines (manual, 4.1.2.1). i
 // is the offset after the opening quote.
 func (l *lexer) quoted(i int, backslash bool) int {
-	s, start := l.s, i
+	s, start, encoded := l.s, i, false
+	l.untyped = true
 	for i < len(s) {
 		switch c := s[i]; {
 		case c == '\\' && backslash:
-			i += 2
+			i, encoded = i+2, true
 		case c != '\'':
 			i++
 		case i+1 < len(s) && s[i+1] == '\'':
 			i += 2
 		default:
-			next := l.continuation(i + 1)
-			if next < 0 {
-				l.noteRelativeTime(s[start:i])
-				l.literal()
-				return i + 1
+			if next := l.continuation(i + 1); next >= 0 {
+				i, encoded = next, true
+				continue
 			}
-			i = next
+			if encoded {
+				l.noteEncodedTime(start, i, backslash)
+			} else {
+				l.noteRelativeTime(s[start:i])
+			}
+			l.literal()
+			return i + 1
 		}
 	}
 	l.flags |= flagBroken
@@ -596,6 +553,7 @@ func (l *lexer) dollar(i int) int {
 	}
 	value := s[j+1 : j+1+end]
 	l.noteRelativeTime(value)
+	l.untyped = true
 	l.literal()
 	if l.verbatim && bytes.IndexByte(value, 0) < 0 {
 		l.text(value)

@@ -126,6 +126,8 @@ type tableScan struct {
 	// upserts is the number of entries of u.inserts that ON CONFLICT DO UPDATE has already copied to
 	// u.updates.
 	upserts int
+	// tableStarts holds the index at which the name of each table that is only read begins.
+	tableStarts []int
 }
 
 // level is the state of a tableScan inside one pair of parentheses.
@@ -142,7 +144,7 @@ var listEnds = set(`select where group having order limit offset fetch union exc
 // functionsWithFrom lists the functions in whose arguments FROM does not introduce a table.
 var functionsWithFrom = set(`extract substring trim overlay position`)
 
-func (u *uses) collectTables(ts statement, procedural bool, b *budget) {
+func (u *uses) collectTables(ts statement, procedural bool, b *budget) tableScan {
 	s := tableScan{u: u, ts: ts, procedural: procedural, budget: b, levels: make([]level, 1), cteNames: make(map[string]bool)}
 	for i, t := range ts {
 		if prev := ts.at(i - 1); t.label && (prev.is("with") || prev.is("recursive") || prev.self(',')) {
@@ -175,6 +177,7 @@ func (u *uses) collectTables(ts statement, procedural bool, b *budget) {
 	if ts.has("default") { // UPDATE t SET a = DEFAULT evaluates column defaults, as INSERT does
 		u.inserts = append(u.inserts, u.updates...)
 	}
+	return s
 }
 
 // keyword records the table that follows the keyword at i, if the keyword introduces one.
@@ -271,7 +274,7 @@ func (s *tableScan) table(i int) {
 		return
 	}
 	if name, next := s.name(i); name != "" && !s.cteNames[name] && !s.ts.at(next).self('(') {
-		s.u.tables = append(s.u.tables, name)
+		s.u.tables, s.tableStarts = append(s.u.tables, name), append(s.tableStarts, i)
 	} else {
 		s.u.derivesTables = true
 	}

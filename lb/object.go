@@ -37,6 +37,7 @@ type object struct {
 
 	// The following fields describe relations.
 	why          string // reason why only the primary can read the relation, or ""
+	indexes      string // see keyedTable
 	rowSecurity  bool   // row-level security is enabled
 	materialized bool   // the relation is a materialized view, so reading it does not run its query
 	partitioned  bool   // the relation is a partitioned table

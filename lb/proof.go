@@ -128,6 +128,7 @@ func (v *Verdict) conclude(p *proof) {
 		v.AskedSettings = sorted(p.settings)
 	}
 	v.Clock, v.Folds, v.NeedsTx = f&factClock != 0, f&factFolds != 0, f&factNeedsTx != 0
+	v.Partitions = f&factPartitions != 0
 	v.OtherPath, v.MovesPath = f&factOwnPath != 0, f&factMovesPath != 0
 	v.MovesMeaning, v.SetsIndirectly = f&factMovesMeaning != 0, f&factSets != 0
 	v.ReadsSetting, v.settingsRead = f&factCurrentSetting != 0, compactReads(p.settingsRead)

@@ -33,7 +33,7 @@ func parse(kind byte, row *Row) []*object {
 		o.kind, o.schema, o.rowType, o.arrayType = objectRelation, row.Of, ref(0), ref(1)
 		o.materialized, o.partitioned = text(0) == "m", text(0) == "p"
 		o.rowSecurity, o.composite = text(2) == "true", text(0) == "c"
-		o.report = reportSchema(text(3))
+		o.report, o.indexes = reportSchema(text(3)), text(4)
 		switch {
 		case text(0) == "S":
 			o.why = aSequence

@@ -9,6 +9,7 @@ type Schema struct {
 	Functions []Function
 	Tables    []string
 	Sequences []string
+	Keyed     []string // further tables, whose primary key is the column id
 }
 
 // Function describes a function. It is treated as built-in unless Opaque is true.
@@ -48,6 +49,9 @@ func Catalog(schema Schema) *lb.Catalog {
 		for _, name := range names {
 			add('r', lb.Row{OID: firstUserOID, Name: name, Texts: []string{kind, "p", "false"}})
 		}
+	}
+	for _, name := range schema.Keyed {
+		add('r', lb.Row{OID: firstUserOID, Name: name, Texts: []string{"r", "p", "false", "", "u\tid"}})
 	}
 	var s lb.Snapshot
 	s.List(listed)
