@@ -1,6 +1,7 @@
 package prepare
 
 import (
+	"math"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -11,8 +12,8 @@ import (
 // From its sixth execution on a connection, a prepared statement may use a generic plan, which can be far slower than
 // the plan for the read as the client sent it. Plans finds such statements by these rules:
 //
-//  1. A read is much slower than another if it takes more than four times as long plus 2 ms. A read that has timed out
-//     or was canceled took forever.
+//  1. A read is much slower than another if it takes more than twice as long. A read that has timed out or was canceled
+//     took forever.
 //  2. A prepared read starts a trial of its statement if it took forever, or was much slower than the median of the first
 //     five executions on its connection. It also does if both it and that median exceed 10 ms, because those five may
 //     have had values that are slow under any plan, such as the ID of a large tenant.
@@ -24,13 +25,19 @@ import (
 //     512 minutes. A new trial follows each fallback.
 //  6. For 10 s after a trial, the reads of rule 2 start another only if there are three, and if their number or their total
 //     duration is more than twice that of the previous such pause. Lasting noise therefore causes few trials.
+//  7. A plan may be slow only for rare values, and faster for all others. So if a prepared read took n times the median,
+//     and n exceeds 16, the trial keeps a second score. It counts only the losses that took at least a quarter as long, and
+//     ends after 2n draws in a row, but at most 1,000. While only this score is open, the untimed reads run prepared,
+//     and three losses in a row as a prepared statement reopen the first score.
 //
-// Overload and uneven parameters slow both sides alike, so they cause a fallback in at most one of 40 trials.
+// Overload and uneven parameters slow both sides alike, so they cause a fallback in about one of 40 trials at most.
 const (
-	slowerFactor = 4
-	slowerMargin = 2 * time.Millisecond
+	slowerFactor = 2
 	longRead     = 10 * time.Millisecond
 	forever      = time.Duration(1 << 60) // can be multiplied by slowerFactor
+
+	// These are the numbers in rule 7.
+	outlierFactor, outlierShare, drawsPerFactor, maxOutlierDraws = 16, 4, 2, 1000
 
 	maxDraws   = 20
 	trialPause = 10 * time.Second
@@ -52,13 +59,15 @@ const (
 	trialWays = 8
 )
 
-func muchSlower(a, b time.Duration) bool { return a > slowerFactor*b+slowerMargin }
+func muchSlower(a, b time.Duration) bool { return a > slowerFactor*b }
 
 // FirstRuns holds the durations of the first executions of a statement on one connection, for which PostgreSQL makes
 // custom plans. Elements that are not yet measured are 0. The elements are sorted when the last one is set.
 type FirstRuns [5]time.Duration
 
 func (f *FirstRuns) complete() bool { return f[len(f)-1] != 0 }
+
+func (f *FirstRuns) median() time.Duration { return f[len(f)/2] }
 
 func (f *FirstRuns) add(took time.Duration) {
 	if f[slices.Index(f[:], 0)] = max(took, 1); f.complete() {
@@ -94,7 +103,9 @@ type trial struct {
 
 	mu struct {
 		sync.Mutex
-		losses, draws int
+		all, outliers score         // of rules 4 and 7
+		streak        int           // number of the last pairs in a row that the prepared read has lost
+		usual         time.Duration // the median that the last read of rule 2 had
 		fallback      time.Duration // length of the last fallback, or 0
 		slow, noise   slowReads     // of the current pause, and of the previous one
 
@@ -106,10 +117,48 @@ type trial struct {
 	}
 }
 
+// score counts the results of a trial's pairs. Its losses outlast the trial.
+type score struct {
+	open          bool
+	least         time.Duration // a shorter read does not lose
+	enoughDraws   int
+	losses, draws int
+}
+
+// add applies rule 4 to a pair of reads. cleared is true if a loss as sent has closed the score.
+func (s *score) add(prepared, asSent time.Duration) (cleared bool) {
+	switch {
+	case !s.open:
+	case muchSlower(prepared, asSent) && prepared >= s.least:
+		s.losses, s.draws = s.losses+1, 0
+	case muchSlower(asSent, prepared) && asSent >= s.least:
+		s.losses, s.draws = max(s.losses-canceledLosses, 0), 0
+		s.open = s.losses > 0
+		return !s.open
+	default:
+		s.draws++
+		s.open = s.draws < s.enoughDraws
+	}
+	return false
+}
+
+// watch opens the score of rule 7 if a prepared read that took so long is an outlier. The losses so far are dropped if
+// they were much shorter.
+func (s *score) watch(took, usual time.Duration) {
+	least := took / outlierShare
+	if took/usual <= outlierFactor || s.open && least < outlierShare*s.least {
+		return
+	}
+	if least >= outlierShare*s.least || took < s.least {
+		s.losses = 0
+	}
+	s.open, s.least, s.draws, s.enoughDraws = true, least, 0, int(min(drawsPerFactor*(took/usual), maxOutlierDraws))
+}
+
 // slowReads sums up the reads that have met rule 2 during a pause.
 type slowReads struct {
-	count int
-	took  time.Duration
+	count         int
+	took, longest time.Duration
 }
 
 func (r slowReads) exceed(noise slowReads) bool {
@@ -120,11 +169,21 @@ func (r slowReads) exceed(noise slowReads) bool {
 type Timing struct {
 	key   uint64
 	began int64
+	usual time.Duration // the median of rule 2, or 0
 	// At most one of the next three fields is set.
-	first *FirstRuns    // the read is one of these
-	usual time.Duration // the median of rule 2
-	trial *trial        // the read is part of a pair
+	first *FirstRuns // the read is one of these
+	spent *int       // see BeginKeyed
+	trial *trial     // the read is part of a pair
 	turn  uint32
+}
+
+// BeginKeyed is Plans.Begin for a read by key, which has no trials. If the read takes n times the median of its first
+// executions, as it does once a table has outgrown its sequential scan, Plans.End adds n - 1 to *spent.
+func BeginKeyed(first *FirstRuns, spent *int, now int64) Timing {
+	if !first.complete() {
+		return Timing{began: now, first: first}
+	}
+	return Timing{began: now, usual: first.median(), spent: spent}
 }
 
 // IsSlow reports whether the statement has fallen back.
@@ -146,7 +205,7 @@ func (p *Plans) Begin(key uint64, first *FirstRuns, now int64) (Run, Timing) {
 	case suspect:
 		return t.begin(now)
 	}
-	return Prepared, Timing{key: key, began: now, usual: first[len(first)/2]}
+	return Prepared, Timing{key: key, began: now, usual: first.median()}
 }
 
 // End records the end of a read. timedOut is true if a timeout or a cancel request has ended it.
@@ -158,10 +217,12 @@ func (p *Plans) End(m Timing, now int64, timedOut bool) {
 	switch {
 	case m.first != nil:
 		m.first.add(took)
+	case m.spent != nil:
+		*m.spent += int(min(max(took/m.usual-1, 0), math.MaxInt16))
 	case m.trial != nil:
 		m.trial.end(m.turn, took, now)
 	case m.usual != 0 && (timedOut || muchSlower(took, m.usual) || min(took, m.usual) > longRead):
-		p.findOrAdd(m.key).noteSlow(time.Duration(now-m.began), now)
+		p.findOrAdd(m.key).noteSlow(time.Duration(now-m.began), m.usual, now)
 	}
 }
 
@@ -202,7 +263,7 @@ func (p *Plans) findOrAdd(key uint64) *trial {
 }
 
 // noteSlow starts a trial after a read that meets rule 2, unless the statement is already suspect or rule 6 prevents it.
-func (t *trial) noteSlow(took time.Duration, now int64) {
+func (t *trial) noteSlow(took, usual time.Duration, now int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.suspect.Load() {
@@ -211,13 +272,16 @@ func (t *trial) noteSlow(took time.Duration, now int64) {
 	s := &t.mu
 	switch sincePause := time.Duration(now - t.until.Load()); {
 	case sincePause < 0:
-		if s.slow = (slowReads{s.slow.count + 1, s.slow.took + took}); !s.slow.exceed(s.noise) {
+		if s.slow = (slowReads{s.slow.count + 1, s.slow.took + took, max(s.slow.longest, took)}); !s.slow.exceed(s.noise) {
 			return
 		}
+		took = s.slow.longest
 	case sincePause > trialPause: // the noise has ended
 		s.slow = slowReads{}
 	}
-	s.slow, s.noise = slowReads{}, s.slow
+	s.slow, s.noise, s.usual = slowReads{}, s.slow, usual
+	s.all = score{open: true, enoughDraws: maxDraws, losses: s.all.losses}
+	s.outliers.watch(took, usual)
 	t.until.Store(now)
 	t.suspect.Store(true)
 }
@@ -230,8 +294,11 @@ func (t *trial) begin(now int64) (Run, Timing) {
 	if waited := time.Duration(now - s.began); s.timing && waited > maxTimed {
 		t.score(waited, now)
 	}
-	if s.timing || !t.suspect.Load() || now < t.until.Load() {
+	switch {
+	case !t.suspect.Load() || now < t.until.Load(), s.timing && s.all.open:
 		return AsSentInTrial, Timing{}
+	case s.timing:
+		return Prepared, Timing{}
 	}
 	if s.prepared = !s.prepared; s.firstTook == 0 {
 		s.prepared = rand.IntN(2) == 0
@@ -266,27 +333,29 @@ func (t *trial) score(took time.Duration, now int64) {
 	if s.firstTook = 0; s.prepared {
 		prepared, asSent = asSent, prepared
 	}
-	switch {
-	case muchSlower(prepared, asSent):
-		if s.losses, s.draws = s.losses+1, 0; s.losses == maxLosses {
-			s.losses, s.fallback = 0, min(max(fallbackFactor*s.fallback, firstFallback), longestFallback)
-			t.until.Store(now + int64(s.fallback))
-		}
-	case muchSlower(asSent, prepared):
-		if s.losses, s.draws = max(s.losses-canceledLosses, 0), 0; s.losses == 0 {
-			s.fallback = 0
-			t.pause(now)
-		}
-	default:
-		if s.draws++; s.draws == maxDraws {
-			t.pause(now)
-		}
+	cleared := s.all.add(prepared, asSent)
+	if s.outliers.open {
+		cleared = s.outliers.add(prepared, asSent)
 	}
-}
-
-// pause ends the trial without a fallback. t.mu must be held.
-func (t *trial) pause(now int64) {
-	t.mu.draws = 0
-	t.suspect.Store(false)
-	t.until.Store(now + int64(trialPause))
+	if s.streak++; !muchSlower(prepared, asSent) {
+		s.streak = 0
+	} else if prepared != forever {
+		s.outliers.watch(prepared, s.usual)
+	}
+	if s.streak == minSlowReads && !s.all.open {
+		s.all.open, s.all.draws = true, 0
+	}
+	switch {
+	case s.all.losses == maxLosses || s.outliers.losses == maxLosses:
+		s.outliers.open = s.all.losses < maxLosses // the next trial needs this score only if the other has failed to decide
+		s.all, s.outliers.losses = score{open: true, enoughDraws: maxDraws}, 0
+		s.fallback = min(max(fallbackFactor*s.fallback, firstFallback), longestFallback)
+		t.until.Store(now + int64(s.fallback))
+	case !s.all.open && !s.outliers.open:
+		if cleared {
+			s.fallback = 0
+		}
+		t.suspect.Store(false)
+		t.until.Store(now + int64(trialPause))
+	}
 }

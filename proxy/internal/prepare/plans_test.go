@@ -117,6 +117,51 @@ func TestMixedWorkloadFallsBack(t *testing.T) {
 	}
 }
 
+// TestShortSlowPlanFallsBack has a generic plan that takes three times as long, but far less than a millisecond.
+func TestShortSlowPlanFallsBack(t *testing.T) {
+	newWorkload(1, func(generic bool) time.Duration {
+		if generic {
+			return 150 * time.Microsecond
+		}
+		return 50 * time.Microsecond
+	}).untilFallback(t)
+}
+
+// TestRareValueFallsBack has a generic plan that is slow for one read in 25 or in 200, and the faster one for all others.
+func TestRareValueFallsBack(t *testing.T) {
+	const runs = 100
+	for _, every := range []int{25, 200} {
+		r, slowReads := rand.New(rand.NewPCG(1, 2)), 0
+		for range runs {
+			newWorkload(1, func(generic bool) time.Duration {
+				switch {
+				case !generic:
+					return fast
+				case r.IntN(every) > 0:
+					return fast / 3
+				}
+				slowReads++
+				return slow
+			}).untilFallback(t)
+		}
+		if mean := slowReads / runs; mean > 12 {
+			t.Errorf("with one slow read in %d, %d were slow before a fallback on average, want at most 12", every, mean)
+		}
+	}
+}
+
+func TestSlowKeyedReadCountsMore(t *testing.T) {
+	var p Plans
+	var first FirstRuns
+	spent := 0
+	for _, took := range []time.Duration{slow, fast, fast, fast, fast, fast / 2, fast, 10 * fast} {
+		p.End(BeginKeyed(&first, &spent, 0), int64(took), false)
+	}
+	if spent != 9 || p.find(0) != nil {
+		t.Errorf("the reads have added %d, and have a trial: %v; want 9 and false", spent, p.find(0) != nil)
+	}
+}
+
 // TestLargeTenantFirstFallsBack has a large tenant that sends the first reads on the connection, and half of the rest.
 func TestLargeTenantFirstFallsBack(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
@@ -281,7 +326,7 @@ func TestLastingNoiseCausesFewTrials(t *testing.T) {
 func TestLostReadDoesNotBlockTrial(t *testing.T) {
 	var p Plans
 	first := FirstRuns{fast, fast, fast, fast, fast}
-	p.findOrAdd(1).noteSlow(slow, 0)
+	p.findOrAdd(1).noteSlow(slow, fast, 0)
 	timed := func(now time.Duration) bool {
 		_, m := p.Begin(1, &first, int64(now))
 		return m.trial != nil
@@ -301,7 +346,7 @@ func TestFallbackSurvivesOtherTrials(t *testing.T) {
 	for range 2 {
 		others.Go(func() {
 			for key := range uint64(20 * trialSets * trialWays) {
-				w.plans.findOrAdd(w.key+1+key).noteSlow(slow, w.now)
+				w.plans.findOrAdd(w.key+1+key).noteSlow(slow, fast, w.now)
 			}
 		})
 	}
