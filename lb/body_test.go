@@ -179,7 +179,7 @@ func TestRoutinesThatCallOthers(t *testing.T) {
 			return overrideNone
 		})
 		if got := describeSessionFacts(out.facts, out.settings); got != want.told {
-			t.Errorf("%s without %q: %q, want %q", c.nodes[want.nodes[0]].name, want.vouching, got, want.told)
+			t.Errorf("%s without %q: %q, want %q", c.nodes[want.nodes[0]].about().name, want.vouching, got, want.told)
 		}
 	}
 }

@@ -73,16 +73,28 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 
 // addNode appends a node to the graph and returns its number.
 func (b *graphBuilder) addNode(name string) int32 {
-	b.nodes = append(b.nodes, node{name: name, read: -1, written: -1})
-	return int32(len(b.nodes) - 1)
+	n := int32(len(b.nodes))
+	b.nodes = append(b.nodes, node{read: -1, written: -1})
+	if name != "" {
+		b.describe(n).name = name
+	}
+	return n
+}
+
+// describe returns the details of node n for the caller to change.
+func (b *graphBuilder) describe(n int32) *nodeDetails {
+	if b.nodes[n].details == nil {
+		b.nodes[n].details = new(nodeDetails)
+	}
+	return b.nodes[n].details
 }
 
 // tableBucket hashes a table name to its bucket. Unlike hash/maphash, it gives the same result in every
 // process, so two tables that collide do so on all hosts.
-func tableBucket(name string) int32 {
+func tableBucket(name string) int16 {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(name)) // writing to a hash never fails
-	return int32(h.Sum32() % TableBuckets)
+	return int16(h.Sum32() % TableBuckets)
 }
 
 // declare creates the nodes for o and registers them by OID and name.
@@ -91,7 +103,7 @@ func (b *graphBuilder) declare(o *object) {
 	case objectFunction:
 		n := b.addNode(o.name)
 		b.function[o.oid] = n
-		b.nodes[n].why = "function " + o.name
+		b.describe(n).why = "function " + o.name
 		if o.volatile {
 			b.volatile[n] = true
 		}
@@ -164,8 +176,8 @@ func (b *graphBuilder) nameFunction(o *object, n int32) {
 // yet, why becomes its explanation.
 func (b *graphBuilder) addFacts(n int32, f facts, why string) {
 	b.nodes[n].facts |= f
-	if f&factPrimary != 0 && b.nodes[n].why == "" {
-		b.nodes[n].why = why
+	if f&factPrimary != 0 && b.nodes[n].about().why == "" {
+		b.describe(n).why = why
 	}
 }
 
@@ -197,7 +209,7 @@ func (b *graphBuilder) connect(o *object) {
 	case objectPart:
 		b.connectPart(o)
 	case objectType:
-		b.addUses(b.typ[o.oid], &o.uses, "type "+o.name)
+		b.addUses(b.typ[o.oid], o.uses, "type "+o.name)
 	case objectOperator:
 		for _, f := range o.uses.functions {
 			n := b.functionNode(f)
@@ -212,7 +224,7 @@ func (b *graphBuilder) connect(o *object) {
 		b.connectInheritance(o)
 	case objectKey:
 		if n, ok := b.partitionKey[o.of]; ok {
-			b.addUses(n, &o.uses, "relation "+b.relationObjects[o.of].name)
+			b.addUses(n, o.uses, "relation "+b.relationObjects[o.of].name)
 		}
 	case objectForeignKey:
 		b.connectForeignKey(o)
@@ -239,7 +251,7 @@ func (b *graphBuilder) connect(o *object) {
 		}
 	case objectDomainCheck:
 		if n, ok := b.typ[o.to]; ok {
-			b.addUses(n, &o.uses, "a domain")
+			b.addUses(n, o.uses, "a domain")
 		}
 	case objectMember, objectExtension:
 	}
@@ -261,14 +273,14 @@ func (b *graphBuilder) connectImplicit(o *object) {
 	for _, oid := range o.operandTypes {
 		if n, ok := b.typ[oid]; ok {
 			users = true
-			b.addUses(n, &o.uses, "a cast or comparison")
+			b.addUses(n, o.uses, "a cast or comparison")
 			if member != nil && o.kind == objectCast {
 				return // the cast needs a value of its source type, so it does not affect its target type
 			}
 		}
 	}
 	if !users {
-		b.addUses(b.implicitCalls, &o.uses, "a cast or comparison")
+		b.addUses(b.implicitCalls, o.uses, "a cast or comparison")
 	}
 }
 
@@ -298,7 +310,7 @@ func (b *graphBuilder) functionNode(oid uint32) int32 {
 
 func (b *graphBuilder) connectFunction(o *object) {
 	n := b.function[o.oid]
-	node := &b.nodes[n]
+	node, details := &b.nodes[n], b.describe(n)
 	switch {
 	case o.extension != "" && !o.analyzed:
 		for _, oid := range o.results {
@@ -309,21 +321,21 @@ func (b *graphBuilder) connectFunction(o *object) {
 		f := extensionFacts(o)
 		node.facts |= f.facts
 		if f.setting != "" {
-			node.settings = append(node.settings, f.setting)
+			details.settings = append(details.settings, f.setting)
 			b.settings = append(b.settings, f.setting)
 		}
 		if f.table != "" {
 			node.read = tableBucket(f.table)
 		}
 	case o.opaque:
-		node.userDefined = true
+		details.userDefined = true
 		node.facts |= factsAnything
 	default:
-		node.userDefined = true
+		details.userDefined = true
 		if b.pathDependent[o] {
 			node.facts |= factPathDependentTypes
 		}
-		b.addUses(n, &o.uses, "function "+o.name)
+		b.addUses(n, o.uses, "function "+o.name)
 	}
 }
 
@@ -343,7 +355,7 @@ func (b *graphBuilder) connectPart(o *object) {
 	if o.why != "" {
 		why += ": " + o.why
 	}
-	b.addUses(n, &o.uses, why)
+	b.addUses(n, o.uses, why)
 	if o.when&onRead != 0 {
 		b.requirePrimaryForCalls(n, why)
 	}
@@ -353,7 +365,7 @@ func (b *graphBuilder) connectPart(o *object) {
 		}
 	}
 	if o.when == onRead && o.view { // a write to a view is a write to its underlying tables
-		b.nodes[read].view = true
+		b.describe(read).view = true
 		// The view may be based on pg_settings, in which case an UPDATE of it changes settings.
 		if o.uses.facts&factPrimary != 0 {
 			b.addFacts(read+2, changesSettings, why)
@@ -373,8 +385,8 @@ func (b *graphBuilder) connectPart(o *object) {
 // query of a view.
 func (b *graphBuilder) requirePrimaryForCalls(n int32, why string) {
 	for i, f := range b.nodes[n].next {
-		function, volatile := *b.at(f), b.volatile[f] || b.builtins.volatile[f]
-		if function.name == "" || !volatile && !(function.builtin && function.facts&factPrimary != 0) {
+		function, volatile := b.at(f).about(), b.volatile[f] || b.builtins.volatile[f]
+		if function.name == "" || !volatile && !(function.builtin && b.at(f).facts&factPrimary != 0) {
 			continue
 		}
 		called := b.addNode(function.name)
@@ -461,7 +473,10 @@ func (b *graphBuilder) addUses(n int32, u *uses, why string) {
 		}
 	}
 	b.addFacts(n, f|u.facts, why)
-	b.nodes[n].settings = append(b.nodes[n].settings, u.settings...)
+	if len(u.settings) > 0 {
+		details := b.describe(n)
+		details.settings = append(details.settings, u.settings...)
+	}
 	b.settings = append(b.settings, u.settings...)
 	for _, to := range next {
 		b.addEdge(n, to)
@@ -502,7 +517,6 @@ func (b *graphBuilder) addUses(n int32, u *uses, why string) {
 // prune removes the edges that cannot affect a verdict, because they lead to no fact, table or user-defined
 // function. It also computes the summary fields graph.anyAsks and graph.unknownNameFacts.
 func (b *graphBuilder) prune() {
-	callers := make([][]int32, len(b.nodes))
 	var effective, lasting []int32
 	for i := range b.nodes {
 		n := &b.nodes[i]
@@ -512,25 +526,24 @@ func (b *graphBuilder) prune() {
 		for _, to := range n.next {
 			if to < 0 {
 				reached |= b.at(to).facts
-			} else {
-				callers[to] = append(callers[to], int32(i))
 			}
 		}
 		b.anyAsks = b.anyAsks || reached&factAsks != 0
 		b.unknownNameFacts |= n.facts&factMovesMeaning | reached&factLocks
-		if n.userDefined || reached != 0 || n.read >= 0 || n.written >= 0 {
+		if n.about().userDefined || reached != 0 || n.read >= 0 || n.written >= 0 {
 			effective = append(effective, int32(i))
 		}
 		if reached&(factUnqueryable|factSurvivesReset) != 0 {
 			lasting = append(lasting, int32(i))
 		}
 	}
-	for i, leads := range leadingTo(lasting, callers) {
-		if n := &b.nodes[i]; leads && n.name == "" {
+	callers := reverse(b.nodes)
+	for i, leads := range callers.leadingTo(lasting) {
+		if n := &b.nodes[i]; leads && n.about().name == "" {
 			b.unknownNameFacts |= factUnqueryable | factSurvivesReset
 		}
 	}
-	matters := leadingTo(effective, callers)
+	matters := callers.leadingTo(effective)
 	// A walk must also reach the types for which a guard waits. Keeping them can make further guards matter.
 	for more := true; more; {
 		more = false
@@ -540,7 +553,7 @@ func (b *graphBuilder) prune() {
 			}
 		}
 		if more {
-			matters = leadingTo(effective, callers)
+			matters = callers.leadingTo(effective)
 		}
 	}
 	idle := func(n int32) bool { return n < 0 && b.at(n).facts == 0 || n >= 0 && !matters[n] }
@@ -555,18 +568,45 @@ func (b *graphBuilder) prune() {
 	b.operators = slices.DeleteFunc(b.operators, func(o operator) bool { return idle(o.node) })
 }
 
-// leadingTo reports, for each node of the graph, whether one of the given nodes is reachable from it. callers
-// lists the incoming edges of each node.
-func leadingTo(nodes []int32, callers [][]int32) []bool {
+// incomingEdges lists the callers of all nodes in one slice. Those of node n are callers[first[n]:first[n+1]].
+type incomingEdges struct{ first, callers []int32 }
+
+// reverse returns the edges between the given nodes, without those to built-in functions.
+func reverse(nodes []node) incomingEdges {
+	edges := func(visit func(from, to int32)) {
+		for from := range nodes {
+			for _, to := range nodes[from].next {
+				if to >= 0 {
+					visit(int32(from), to)
+				}
+			}
+		}
+	}
+	first := make([]int32, len(nodes)+1)
+	edges(func(_, to int32) { first[to]++ })
+	for n := range nodes {
+		first[n+1] += first[n]
+	}
+	// Each element of first is now the end of its range, and moves to the start as the range is filled.
+	callers := make([]int32, first[len(nodes)])
+	edges(func(from, to int32) {
+		first[to]--
+		callers[first[to]] = from
+	})
+	return incomingEdges{first, callers}
+}
+
+// leadingTo reports, for each node of the graph, whether one of the given nodes is reachable from it.
+func (e incomingEdges) leadingTo(nodes []int32) []bool {
 	nodes = slices.Clone(nodes)
-	leads := make([]bool, len(callers))
+	leads := make([]bool, len(e.first)-1)
 	for _, n := range nodes {
 		leads[n] = true
 	}
 	for len(nodes) > 0 {
 		n := nodes[len(nodes)-1]
 		nodes = nodes[:len(nodes)-1]
-		for _, caller := range callers[n] {
+		for _, caller := range e.callers[e.first[n]:e.first[n+1]] {
 			if !leads[caller] {
 				leads[caller] = true
 				nodes = append(nodes, caller)

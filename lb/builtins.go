@@ -29,7 +29,7 @@ func newBuiltinFunctions(id [16]byte, objects []*object) *builtinFunctions {
 	}
 	for i, o := range objects {
 		n, f := firstBuiltinNode+int32(i), builtinFacts(o.name, o.volatile)
-		b.nodes[i] = node{name: o.name, why: "function " + o.name, builtin: true, facts: f, read: -1, written: -1}
+		b.nodes[i] = node{details: &nodeDetails{name: o.name, why: "function " + o.name, builtin: true}, facts: f, read: -1, written: -1}
 		b.byOID[o.oid] = n
 		if o.volatile {
 			b.volatile[n] = true

@@ -17,6 +17,33 @@ func heap() int {
 	return int(m.HeapAlloc)
 }
 
+// TestLargeCatalogIsSmall checks the memory that the manual states for a table. After DDL, the old catalog is in use while
+// the new one is built, and the garbage collector lets the heap grow to twice their sum.
+func TestLargeCatalogIsSmall(t *testing.T) {
+	const tables = 20000
+	var snapshot lb.Snapshot
+	load := func(n uint32) *lb.Catalog {
+		listed := make([]lb.ListedRow, n)
+		for i := range n {
+			listed[i] = lb.ListedRow{Kind: "r", OID: 20000 + 3*i}
+		}
+		for _, missing := range snapshot.List(listed) {
+			for _, oid := range missing.OIDs {
+				snapshot.Add('r', &lb.Row{OID: oid, Name: fmt.Sprint("table_", oid), Refs: []uint32{oid + 1, oid + 2}, Texts: []string{"r", "p"}})
+			}
+		}
+		return snapshot.Catalog()
+	}
+	before := heap()
+	old := load(tables)
+	load(tables + 1)
+	if each := (heap() - before) / tables; each > 1600 {
+		t.Errorf("a table takes %d bytes in two catalogs, want at most 1600", each)
+	}
+	runtime.KeepAlive(old)
+	runtime.KeepAlive(&snapshot)
+}
+
 // TestDatabasesShareBuiltins checks that built-in functions are transferred and stored once, that equal
 // databases share a catalog, and that changes in one database do not affect the others.
 func TestDatabasesShareBuiltins(t *testing.T) {

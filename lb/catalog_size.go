@@ -25,6 +25,10 @@ func estimateSize(g *graph, objects []*object) int {
 	size += cap(g.keyedTables) * int(reflect.TypeFor[keyedTable]().Size())
 	for _, o := range objects {
 		size += len(o.name) + len(o.indexes)
+		if o.uses == nil {
+			continue
+		}
+		size += int(reflect.TypeFor[uses]().Size())
 		for _, list := range o.uses.lists() {
 			size += stringHeader * cap(*list)
 			for _, name := range *list {
@@ -36,7 +40,10 @@ func estimateSize(g *graph, objects []*object) int {
 		}
 	}
 	for i := range g.nodes {
-		size += len(g.nodes[i].why) + 4*cap(g.nodes[i].next)
+		size += 4 * cap(g.nodes[i].next)
+		if details := g.nodes[i].details; details != nil {
+			size += int(reflect.TypeFor[nodeDetails]().Size()) + len(details.why)
+		}
 	}
 	for _, names := range []map[string][]int32{g.userFunctions, g.triggers, g.procs, g.relations, g.types, g.attributes} {
 		size += nameOverhead * len(names)

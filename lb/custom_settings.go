@@ -120,6 +120,8 @@ func treeSettingRead(oid uint32, text string, i int) (read SettingRead, ok bool)
 // read_functions and write_functions apply to it.
 func (b *graphBuilder) addSettingRead(n int32, read SettingRead, why string) {
 	call := b.addNode(currentSetting)
-	b.nodes[call].facts, b.nodes[call].why, b.nodes[call].settingRead = factSetting|factCustomSetting|factCurrentSetting, why+": function "+currentSetting, &read
+	b.nodes[call].facts = factSetting | factCustomSetting | factCurrentSetting
+	details := b.describe(call)
+	details.why, details.settingRead = why+": function "+currentSetting, &read
 	b.addEdge(n, call)
 }

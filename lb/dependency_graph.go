@@ -6,19 +6,31 @@ import (
 )
 
 // node is an action that a statement can cause, such as calling a function, reading a table or writing to a
-// table. Its edges lead to the actions that it causes in turn.
+// table. Its edges lead to the actions that it causes in turn. Each table has six or more nodes, so they must be small.
 type node struct {
+	next    []int32
+	details *nodeDetails // nil if all details are zero; read them with about
+	facts   facts
+	read    int16 // hash bucket of the table that the node reads, or -1
+	written int16
+}
+
+// nodeDetails holds the properties that the nodes of an ordinary table do not have.
+type nodeDetails struct {
 	name        string // function name, or "" if the node is not a function
 	why         string // human-readable reason why the action must run on the primary
 	builtin     bool
 	userDefined bool // true for a user-defined function, whose facts the configuration may override
 	view        bool // the node reads a view
-	facts       facts
 	settings    []string
 	settingRead *SettingRead // set if facts has factCustomSetting
-	next        []int32
-	read        int32 // hash bucket of the table that the node reads, or -1
-	written     int32
+}
+
+func (n *node) about() nodeDetails {
+	if n.details == nil {
+		return nodeDetails{}
+	}
+	return *n.details
 }
 
 // nodesPerRelation is the number of consecutive nodes for each relation. They stand for reading, INSERT,
@@ -137,9 +149,9 @@ func (g *graph) follow(from []int32, overrideOf func(name string) override) walk
 		delete(waiting, v.node)
 		seen[v.node] |= v.mask
 		n := g.at(v.node)
-		f := n.facts
-		if n.name != "" {
-			switch overrideOf(n.name) {
+		f, about := n.facts, n.about()
+		if about.name != "" {
+			switch overrideOf(about.name) {
 			case overrideRead:
 				// A function listed in read_functions may still read any table or the clock, so keep those
 				// facts.
@@ -154,14 +166,14 @@ func (g *graph) follow(from []int32, overrideOf func(name string) override) walk
 		}
 		f &= v.mask
 		if f&(factPrimary|factCustomSetting) != 0 && out.why == "" {
-			out.why = n.why
+			out.why = about.why
 		}
 		out.facts |= f
 		if f&factAsks != 0 {
-			out.settings = append(out.settings, n.settings...)
+			out.settings = append(out.settings, about.settings...)
 		}
 		if f&factCustomSetting != 0 {
-			out.settingsRead = append(out.settingsRead, *n.settingRead)
+			out.settingsRead = append(out.settingsRead, *about.settingRead)
 		}
 		if n.read >= 0 {
 			out.reads = append(out.reads, uint16(n.read))

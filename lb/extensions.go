@@ -133,7 +133,7 @@ func withExtensions(objects []*object) []*object {
 		f.extension = names[owners[o.oid]]
 		switch e := extensions()[f.extension]; {
 		case e.pure[f.name]:
-			f.volatile, f.analyzed, f.opaque, f.uses = false, true, false, uses{types: f.uses.types}
+			f.volatile, f.analyzed, f.opaque, f.uses = false, true, false, &uses{types: f.uses.types}
 		case e.overloads[f.name]:
 			f.needsType = true
 		case e.listed && f.routine == "":

@@ -15,7 +15,7 @@ type object struct {
 	of     uint32 // OID of the relation that the object belongs to, if it belongs to one
 	schema uint32
 	name   string
-	uses   uses
+	uses   *uses // nil for the kinds that have no code, above all relations, because it is most of an object's size
 
 	// The following fields describe functions.
 	routine   string // routineFunction, routineProcedure or routineTrigger; "" if SQL cannot call the function

@@ -27,7 +27,7 @@ func differsInOwnTypes(own, builtin string) string {
 // that select the overload by one of the given names.
 func (b *graphBuilder) guard(f *object, types []uint32, names ...string) int32 {
 	n := b.addNode(f.name)
-	b.nodes[n].why = "function " + f.name
+	b.describe(n).why = "function " + f.name
 	b.addEdge(n, b.function[f.oid])
 	selected := b.addNode("")
 	for _, name := range names {

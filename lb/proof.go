@@ -86,7 +86,7 @@ func (p *classification) follow(u *uses, direct bool) proof {
 		}
 		out.facts |= unseen
 		for _, n := range called {
-			if direct && g.at(n).builtin && effects != 0 {
+			if direct && g.at(n).about().builtin && effects != 0 {
 				out.facts |= g.at(n).facts &^ factsOfSession
 			} else {
 				nodes = append(nodes, n)

@@ -8,6 +8,9 @@ import (
 // parse converts a catalog row into objects. rowsQueries documents the fields of each kind of row.
 func parse(kind byte, row *Row) []*object {
 	o := &object{oid: row.OID, of: row.Of, name: row.Name}
+	if kind != 'r' && kind != 's' {
+		o.uses = new(uses)
+	}
 	ref := func(i int) uint32 {
 		if i < len(row.Refs) {
 			return row.Refs[i]
@@ -137,7 +140,7 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 		o.opaque = !o.analyzed
 	case source != "":
 		o.analyzed = true
-		o.uses = readBody(source, language, newBudget(len(source)))
+		*o.uses = readBody(source, language, newBudget(len(source)))
 		o.uses.facts |= factPlans
 		if language == "plpgsql" && text(6) == "" {
 			o.declaredTypes = declaredTypes(source)
@@ -147,7 +150,7 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 		}
 	case tree != "":
 		o.analyzed = true
-		o.uses = readTree(tree)
+		*o.uses = readTree(tree)
 		o.uses.facts |= factPlans
 	default:
 		o.opaque = true

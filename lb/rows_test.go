@@ -55,7 +55,7 @@ func catalogOfRows(functions []functionRow, relations []relationRow) *Catalog {
 	for i := range functions {
 		r := &functions[i]
 		o := object{
-			kind: objectFunction, name: r.Name, routine: r.kind(), volatile: r.Volatile, hasArguments: r.Argument,
+			kind: objectFunction, name: r.Name, routine: r.kind(), volatile: r.Volatile, hasArguments: r.Argument, uses: new(uses),
 			opaque: r.Opaque, builtin: !r.Opaque && len(r.Bodies) == 0,
 		}
 		if r.Opaque || len(r.Bodies) == 0 {
@@ -65,7 +65,7 @@ func catalogOfRows(functions []functionRow, relations []relationRow) *Catalog {
 		}
 		for _, body := range r.Bodies {
 			f := o
-			f.oid, f.opaque, f.analyzed, f.uses = oid(), false, true, readBody(body, "plpgsql", newBudget(len(body)))
+			f.oid, f.opaque, f.analyzed, f.uses = oid(), false, true, new(readBody(body, "plpgsql", newBudget(len(body))))
 			f.hasArguments = true // assume that it takes an argument
 			objects = append(objects, &f)
 		}
@@ -78,7 +78,7 @@ func catalogOfRows(functions []functionRow, relations []relationRow) *Catalog {
 		}
 	}
 	for _, r := range relations {
-		part := object{kind: objectPart, of: oids[r.Name], name: r.Name, when: onRead}
+		part := object{kind: objectPart, of: oids[r.Name], name: r.Name, when: onRead, uses: new(uses)}
 		switch r.Kind {
 		case relationPlain:
 			continue

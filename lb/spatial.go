@@ -14,7 +14,7 @@ const spatialRefSys = "spatial_ref_sys"
 
 // isLookup reports whether o, an IMMUTABLE function that reads the given tables, is a lookup.
 func (o *object) isLookup(reads []uint16) bool {
-	other := func(table uint16) bool { return int32(table) != tableBucket(spatialRefSys) }
+	other := func(table uint16) bool { return int16(table) != tableBucket(spatialRefSys) }
 	return strings.HasPrefix(o.extension, "postgis") && len(reads) > 0 && !slices.ContainsFunc(reads, other)
 }
 
@@ -27,7 +27,7 @@ func (g *graph) markLookups(lookups map[int32]bool) {
 	for i := range g.nodes {
 		switch n := &g.nodes[i]; {
 		case lookups[int32(i)]:
-			g.lookups[n.name] = true
+			g.lookups[n.about().name] = true
 		case slices.ContainsFunc(n.next, func(to int32) bool { return lookups[to] }):
 			n.facts |= factFolds
 		}
@@ -61,7 +61,7 @@ func (g *graph) looksUpConstant(st statement, u *uses) bool {
 	}
 	// The planner replaces a column of a subquery, function or view with its expression, which may be a constant.
 	isView := func(name string) bool {
-		return slices.ContainsFunc(g.relations[name], func(n int32) bool { return g.nodes[n].view })
+		return slices.ContainsFunc(g.relations[name], func(n int32) bool { return g.nodes[n].about().view })
 	}
 	return json && constructs || looksUp && (u.derivesTables || slices.ContainsFunc(u.tables, isView))
 }
