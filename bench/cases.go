@@ -14,7 +14,7 @@ type load func(context.Context, *testbed, *system) (measurement, error)
 type benchCase struct {
 	name string
 	// unit is the unit of work that costs are divided by, "tx" or "MB". Cases that do not measure a cost use
-	// sessionUnit or readsUnit.
+	// sessionUnit, readsUnit or instructionsUnit.
 	unit string
 	// on reports whether the case applies to a system. If on is nil, the case applies to all systems.
 	on   func(*system) bool
@@ -104,6 +104,7 @@ func stages(o options) []stage {
 		{systems: systems(defaultSize, 80, o.loops), cases: loadCases()},
 		{systems: forCrowds(systems(o.crowdServers, o.crowd+20, o.loops)), cases: crowdCases(o)},
 		manyCPUsStage(defaultSize),
+		instructionsStage(defaultSize),
 	}, overloadStages(o, defaultSize)...)
 }
 

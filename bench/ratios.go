@@ -56,6 +56,8 @@ func (m metric) ratioCell(of, base *result, spread bool) string {
 	return text
 }
 
+func (r *result) hasRatios() bool { return r.Unit != sessionUnit && r.Unit != instructionsUnit }
+
 // A column compares a metric of each system with that of the system base.
 type column struct {
 	title  string
@@ -117,7 +119,7 @@ func (p *report) ratioTable() string {
 	for _, r := range p.Results {
 		isBase := func(c column) bool { return c.base == r.System }
 		hasBase := func(c column) bool { return p.find(r.Case, c.base) != nil }
-		if r.Unit == sessionUnit || slices.ContainsFunc(shown, isBase) || !slices.ContainsFunc(shown, hasBase) {
+		if !r.hasRatios() || slices.ContainsFunc(shown, isBase) || !slices.ContainsFunc(shown, hasBase) {
 			continue
 		}
 		fmt.Fprintf(w, "| %s | %s |", r.Case, r.System)
@@ -139,7 +141,7 @@ func (p *report) otherTable() string {
 	w := &strings.Builder{}
 	for _, r := range p.Results {
 		base := p.find(r.Case, r.System+otherSuffix)
-		if base == nil || r.Unit == sessionUnit {
+		if base == nil || !r.hasRatios() {
 			continue
 		}
 		fmt.Fprintf(w, "| %s | %s | %s | %s | %s | %s |\n", r.Case, r.System,

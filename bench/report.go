@@ -33,6 +33,7 @@ type measurement struct {
 	SessionMemory float64 `json:"bytes_per_session,omitempty"` // proxy's memory per idle session
 	IdleCPU       float64 `json:"idle_core_percent,omitempty"` // proxy's CPU usage with idle sessions
 	StandbyShare  float64 `json:"standby_percent,omitempty"`   // share of reads served by standbys
+	Instructions  float64 `json:"instructions,omitempty"`      // proxy's instructions per transaction
 	Err           string  `json:"error,omitempty"`             // error that ended the run
 }
 
@@ -197,6 +198,8 @@ func (p *report) markdown() string {
 		func(r *result) string { return fmt.Sprintf("%.0f %%; %.0f", r.StandbyShare, r.Throughput) })
 	p.markdownTable(w, "Idle clients (memory per client in KiB; total usage of one CPU)", sessionUnit,
 		func(r *result) string { return fmt.Sprintf("%.1f; %.2f %%", r.SessionMemory/1024, r.IdleCPU) })
+	p.markdownTable(w, "Instructions of the proxy per transaction, outside the kernel", instructionsUnit,
+		func(r *result) string { return cell("%.0f", r.Instructions) })
 
 	// Group the failures by system and error, because one error often affects many cases.
 	failed := map[string][]string{}

@@ -70,7 +70,7 @@ type system struct {
 	Driver  string // pgproxy's listen.driver; empty means the default
 	Clients int    // maximum number of clients
 
-	Defaults    bool   // true if pgproxy keeps its defaults instead of Size, Loops, Driver and Clients
+	Defaults    bool   // true if pgproxy keeps its defaults instead of Size, Loops and Clients
 	Consistency string // pgproxy's balance.consistency; empty means the default
 
 	Prepare    bool // true if pool.prepare applies to all clients
@@ -79,6 +79,7 @@ type system struct {
 	OneStandby bool // true if only the first standby has a weight
 
 	oneServer bool // true if the system knows only the primary
+	counted   bool // true if the proxy runs under cachegrind
 	cpus      int  // pgproxy's GOMAXPROCS; 0 means the default
 	TLS       encryption
 
@@ -228,6 +229,9 @@ func (b *testbed) start(ctx context.Context, s *system) error {
 	}
 	defer log.Close()
 	command := strings.Fields(commands[s.program()])
+	if s.counted {
+		command = append(strings.Fields(cachegrind), command...)
+	}
 	cmd := exec.Command(command[0], command[1:]...)
 	// Run the proxy in its own session, like a service. Linux divides CPU time among sessions (see "The
 	// autogroup feature" in sched(7)), and the clients are in another session. This also keeps Ctrl-C from

@@ -156,7 +156,10 @@ regress)
 	need have_headers libc6-dev
 	need "have bzip2" bzip2
 	;;
-bench) need "have haproxy" haproxy ;;
+bench)
+	need "have haproxy" haproxy
+	need "have valgrind" valgrind
+	;;
 esac
 case $1 in
 bench | migration)

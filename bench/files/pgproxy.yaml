@@ -4,12 +4,14 @@ data_dir: data
 listen:
   address: "127.0.0.1:{{.Port}}"
   tls: {cert_file: server.crt, key_file: server.key}
+{{- with .Driver}}
+  driver: {{.}}
+{{- end}}
 {{- if .Defaults}}
 {{if eq .Mode "transaction"}}pool: {mode: transaction}{{end}}
 {{- else}}
   max_clients: {{.Clients}}
   loops: {{.Loops}}
-  driver: {{or .Driver "auto"}}
 pool: {mode: {{.Mode}}, size: {{.Size}}, wait: 1m{{if .Prepare}}, prepare: [{ {{- if .Constants}}constants: true{{end -}} }]{{end}}}
 {{- end}}
 {{- if .Balance}}
