@@ -229,6 +229,7 @@ func (s *Server) beginSession(ctx context.Context, c *client, inLoop bool) {
 	}
 	k.owner.Store(nil)
 	go func() {
+		growStack(0)
 		if ownGoroutine {
 			if err := c.unwatch(s.cfg.Load().Listen.Keepalive); err != nil {
 				s.closeClient(c, err)
@@ -238,6 +239,16 @@ func (s *Server) beginSession(ctx context.Context, c *client, inLoop bool) {
 		}
 		s.serveClient(ctx, c)
 	}()
+}
+
+// growStack gives a new goroutine the stack that the start of a session needs. Otherwise the runtime doubles the stack
+// three times and adjusts all its frames each time, which takes a fifth of the instructions of a login.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [10 << 10]byte
+	frame[i]++ // the variable index keeps the compiler from removing the array
+	return frame[0]
 }
 
 // serveClient starts the session of an admitted client and may block. For an ordinary client it returns when
