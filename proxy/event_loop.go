@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 )
@@ -23,6 +24,7 @@ type eventLoop struct {
 	deferred      []*clientSession // sessions with work deferred to the end of the iteration
 	deferredBytes []byte           // buffer for the deferred output of those sessions
 	batch         deferredBatch
+	scratch       lb.Scratch
 }
 
 func newEventLoop(index int) (*eventLoop, error) {

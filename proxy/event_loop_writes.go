@@ -1,6 +1,9 @@
 package proxy
 
-import "github.com/pgproxy/pgproxy/proxy/netpoll"
+import (
+	"github.com/pgproxy/pgproxy/proxy/netpoll"
+	"github.com/pgproxy/pgproxy/proxy/pool"
+)
 
 // This file defers short writes, and the closing of sessions, to the end of an event loop's iteration.
 
@@ -68,7 +71,8 @@ func (l *eventLoop) Turn(*netpoll.Loop) {
 type deferredBatch struct {
 	locked []*clientSession
 	sends  []netpoll.Send
-	from   []deferredWrite // origin of each element of sends
+	from   []deferredWrite   // origin of each element of sends
+	leased *pool.PrimaryTerm // the term whose lease has been checked for this batch, or nil
 }
 
 // deferredWrite identifies the session and the peer that a deferred send belongs to.
@@ -95,6 +99,7 @@ func (l *eventLoop) sendDeferred() {
 		b.add(s, &s.mu.client)
 	}
 	l.SendAll(b.sends)
+	b.leased = nil
 	for i, w := range b.from {
 		w.session.countSent(w.peer, b.sends[i].Sent)
 		w.peer.queue = w.peer.queue[b.sends[i].Sent:]
@@ -110,10 +115,17 @@ func (l *eventLoop) sendDeferred() {
 
 // add adds the deferred output for p to the batch. Nothing may be sent to the primary without a valid lease
 // (rule S1 in docs/dev/safety.md). The lease may have expired since the bytes were queued, so it is checked
-// here, just before sending.
+// here, just before sending. The batch is sent at once, so one check covers all its connections to the primary.
 func (b *deferredBatch) add(s *clientSession, p *outbound) {
-	if p.state == writeDeferred && len(p.queue) > 0 && p.sock.tls == nil && p.sock.leaseValid() {
-		b.sends = append(b.sends, netpoll.Send{To: &p.sock.conn, Bytes: p.queue})
-		b.from = append(b.from, deferredWrite{s, p})
+	if p.state != writeDeferred || len(p.queue) == 0 || p.sock.tls != nil {
+		return
 	}
+	if term := p.sock.term.Load(); term != nil && term != b.leased {
+		if !term.Valid() {
+			return
+		}
+		b.leased = term
+	}
+	b.sends = append(b.sends, netpoll.Send{To: &p.sock.conn, Bytes: p.queue})
+	b.from = append(b.from, deferredWrite{s, p})
 }

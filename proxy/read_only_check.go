@@ -34,7 +34,7 @@ func (e *sessionEnv) CheckReadOnly(sql []byte) core.ReadOnlyCheck {
 	// count.
 	readings := e.database.Catalog.Loads()
 	known := e.database.Catalog.Get(e.time())
-	v := e.database.ClassifyBy(known, sql, e.settings)
+	v := e.database.ClassifyBy(known, sql, e.settings, e.scratch())
 
 	// Discard a long-expired wait for the catalog. It is left over from an earlier statement.
 	if w := e.catalogWait; w != nil && e.time() > w.until+int64(time.Second) {

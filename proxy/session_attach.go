@@ -31,7 +31,7 @@ func (s *clientSession) applyRequests() (placed core.Slot) {
 		if s.client.transactionMode {
 			s.client.setWants(s.mu.core.Wants(), s.mu.core.Signals())
 		}
-		if s.attachIdle(want.Conn) {
+		if !s.io.foundNoIdle && s.attachIdle(want.Conn) {
 			placed = want.Conn.Slot
 			want = s.mu.core.Requests() // attaching the connection may have produced new requests
 		} else {
@@ -225,7 +225,11 @@ func (s *clientSession) attachIdle(want core.ConnRequest) bool {
 // previous connection, which the method emit must release first.
 func (s *clientSession) attachRequested() bool {
 	want := s.mu.core.Requests().Conn
-	return want.Slot != core.None && s.mu.servers[want.Slot] == nil && s.mu.attaching == core.None && !s.over() && s.attachIdle(want)
+	if want.Slot == core.None || s.mu.servers[want.Slot] != nil || s.mu.attaching != core.None || s.over() {
+		return false
+	}
+	s.io.foundNoIdle = !s.attachIdle(want)
+	return !s.io.foundNoIdle
 }
 
 // backendFor returns the server from which the requested connection can be acquired on the event loop,

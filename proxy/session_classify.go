@@ -7,7 +7,15 @@ import (
 
 // Classify analyzes a query string to decide where it may run and what state it leaves.
 func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
-	return e.database.Classify(sql, e, e.settings, e.time())
+	return e.database.Classify(sql, e, e.settings, e.time(), e.scratch())
+}
+
+// scratch returns the classifier's buffer of the event loop that is serving the session, or else a new one.
+func (e *sessionEnv) scratch() *lb.Scratch {
+	if l := e.session.io.serving; l != nil {
+		return &l.scratch
+	}
+	return new(lb.Scratch)
 }
 
 // Recheck implements upstream.Reader.

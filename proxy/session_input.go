@@ -32,7 +32,10 @@ type ioState struct {
 	yielded      bool
 	inputBlocked bool // true if the client's input must wait until noteProgress is called
 	vacuumHeld   bool // true while delayVacuum holds back the client's input
-	catalogHold  catalogHold
+	// foundNoIdle is true while feed knows that the pool has no idle connection for the session, so that emit need not look
+	// again. If there is one after all, the pool's queue grants it at once.
+	foundNoIdle bool
+	catalogHold catalogHold
 	// startupBytesLeft is the number of unsent bytes of the startup response. They are excluded from the
 	// statistics on bytes sent.
 	startupBytesLeft int32
@@ -221,6 +224,7 @@ func (s *clientSession) feed(l *eventLoop, b []byte) {
 	s.clock.answeredLocally = !s.mu.core.ToClient().Empty()
 	s.io.inputBlocked = s.mu.core.Paused()
 	s.emit(&l.outputs, b)
+	s.io.foundNoIdle = false
 	s.client.sock.keepUnread(b[done:])
 	// The session's state machine had stopped consuming client input, but emit has already provided what it
 	// was waiting for, such as a connection. Retry the blocked input.

@@ -55,7 +55,7 @@ func (p *Pool) borrow(b cluster.Backend, database string) (c *BackendConn, err e
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	err = errNoConnection
-	bp := p.available(b)
+	bp := p.available(&b)
 	if bp == nil {
 		return nil, err
 	}

@@ -174,3 +174,17 @@ func (pp *pipePools) check(all []*want) error {
 	}
 	return nil
 }
+
+// TestDroppedUserPoolIsNotFound checks that no connection can join a user pool that the limits and expiry no longer see.
+func TestDroppedUserPoolIsNotFound(t *testing.T) {
+	a, b := User{Name: "a"}, User{Name: "b"}
+	bp := &backendPool{users: map[User]*userPool{a: {key: a}, b: {key: b}}}
+	for _, key := range []User{a, b, b, a} {
+		if up := bp.find(&key); up != bp.users[key] {
+			t.Errorf("find(%v) returns the pool of %v", key, up.key)
+		}
+	}
+	if bp.dropUserPool(bp.users[a]); bp.find(&a) != nil {
+		t.Errorf("find(%v) returns a pool that was dropped", a)
+	}
+}

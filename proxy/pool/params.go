@@ -43,7 +43,7 @@ func (p *Pool) ParamsOf(lc *LeasedConn) *InitialParams {
 func (p *Pool) KnownParams(b cluster.Backend, r *Request) (known *InitialParams, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	bp := p.current(b)
+	bp := p.current(&b)
 	if bp == nil {
 		return nil, false
 	}

@@ -116,11 +116,12 @@ type backendPool struct {
 	genCtx context.Context
 	endGen context.CancelCauseFunc
 
-	reserved int                       // number of open connections plus logins that are running or about to start
-	opening  int                       // number of logins in progress
-	conns    map[*BackendConn]struct{} // all established connections: idle, checked out or being reset
-	users    map[User]*userPool
-	byLimit  []int // number of reservations for each entry of `limits`
+	reserved  int                       // number of open connections plus logins that are running or about to start
+	opening   int                       // number of logins in progress
+	conns     map[*BackendConn]struct{} // all established connections: idle, checked out or being reset
+	users     map[User]*userPool
+	lastFound *userPool // an element of users, or nil; see find
+	byLimit   []int     // number of reservations for each entry of `limits`
 	// initialParams caches the parameters that the server reported at login, by connection key. An entry from
 	// an earlier generation of this pool is stale.
 	initialParams map[Key]*InitialParams
@@ -302,14 +303,14 @@ const socketCheckAfter = time.Millisecond
 func (p *Pool) tryAcquireIdle(b cluster.Backend, r *Request, take func(*userPool) *BackendConn) (*LeasedConn, *livenessCheck) {
 	for {
 		p.mu.Lock()
-		bp := p.available(b)
+		bp := p.available(&b)
 		if bp == nil {
 			p.mu.Unlock()
 			return nil, nil
 		}
 		// Taking an idle connection here does not bypass the queue, because a connection is never idle while
 		// a waiter could use it.
-		up := bp.users[r.User]
+		up := bp.find(&r.User)
 		if up == nil {
 			p.mu.Unlock()
 			return nil, nil

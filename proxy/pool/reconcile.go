@@ -219,7 +219,7 @@ func (p *Pool) settings() Settings {
 // current returns the pool for b if the backend still has the address and role given in b and, if it is the
 // primary, the term is valid. It returns nil otherwise, after shutdown, or if the cluster state has changed
 // since the last reconcile.
-func (p *Pool) current(b cluster.Backend) *backendPool {
+func (p *Pool) current(b *cluster.Backend) *backendPool {
 	if p.mu.shutdown || p.deps.Cluster.State() != p.mu.state {
 		return nil
 	}
@@ -235,7 +235,7 @@ func (p *Pool) current(b cluster.Backend) *backendPool {
 
 // available returns the pool for b if new work may start on it. It returns nil if Pool.current does, or if b
 // is the primary and is paused or being replaced.
-func (p *Pool) available(b cluster.Backend) *backendPool {
+func (p *Pool) available(b *cluster.Backend) *backendPool {
 	if bp := p.current(b); bp != nil && !(bp.primary && p.mu.state.PrimaryBlocked()) {
 		return bp
 	}

@@ -108,7 +108,7 @@ func (p *Pool) expire() (out []*BackendConn) {
 	cfg, now := &p.mu.cfg, time.Now()
 	limit := now.Add(-cfg.Idle)
 	for _, bp := range p.mu.byName {
-		for key, up := range bp.users {
+		for _, up := range bp.users {
 			for len(up.idle) > up.minIdle(now) && up.idle[0].idleSince.Before(limit) {
 				bp.evict(up.idle[0], &out)
 			}
@@ -121,7 +121,7 @@ func (p *Pool) expire() (out []*BackendConn) {
 				up.refusal = nil
 			}
 			if up.reserved == 0 && up.waiting.Len() == 0 && up.lastUsed.Before(limit) {
-				delete(bp.users, key)
+				bp.dropUserPool(up)
 			}
 		}
 	}

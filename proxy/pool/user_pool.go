@@ -73,9 +73,24 @@ type userPool struct {
 	congestion congestion
 }
 
+// find returns the user pool for key, or nil. Hashing a key takes several times as long as comparing it, and most
+// statements belong to the same user pool as the previous one.
+func (bp *backendPool) find(key *User) *userPool {
+	if bp.lastFound == nil || bp.lastFound.key != *key {
+		bp.lastFound = bp.users[*key]
+	}
+	return bp.lastFound
+}
+
+// dropUserPool deletes an empty user pool.
+func (bp *backendPool) dropUserPool(up *userPool) {
+	delete(bp.users, up.key)
+	bp.lastFound = nil
+}
+
 // userPool returns the user pool for key, creating it if necessary.
 func (bp *backendPool) userPool(key User) *userPool {
-	up := bp.users[key]
+	up := bp.find(&key)
 	if up == nil {
 		up = bp.newUserPool(key)
 		bp.users[key] = up

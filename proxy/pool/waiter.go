@@ -298,7 +298,7 @@ func (p *Pool) NewWaiter(onGrant func()) *Waiter {
 func (w *Waiter) Enqueue(b cluster.Backend, r *Request) bool {
 	p := w.parent
 	p.mu.Lock()
-	bp := p.available(b)
+	bp := p.available(&b)
 	if bp == nil || bp.backoff.active {
 		p.mu.Unlock()
 		return false

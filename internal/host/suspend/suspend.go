@@ -23,10 +23,15 @@ type Clock struct {
 
 // NewClock returns the Clock of this machine.
 func NewClock() Clock {
-	return Clock{
-		WallClockJump:  func(t, now time.Time) time.Duration { return now.Round(0).Sub(t.Round(0)) - now.Sub(t) },
-		TotalSuspended: totalSuspended,
+	return Clock{WallClockJump: wallClockJump, TotalSuspended: totalSuspended}
+}
+
+// wallClockJump runs several times for each statement, so it avoids the overflow checks of Sub for wall clock times.
+func wallClockJump(t, now time.Time) time.Duration {
+	if t.IsZero() { // UnixNano cannot represent that time
+		return 0
 	}
+	return time.Duration(now.UnixNano()-t.UnixNano()) - now.Sub(t)
 }
 
 // totalSuspended returns the difference between CLOCK_BOOTTIME, which runs during a suspend, and

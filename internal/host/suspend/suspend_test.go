@@ -12,6 +12,15 @@ func TestClockOfThisMachineIsAwake(t *testing.T) {
 	}
 }
 
+func TestWallClockJump(t *testing.T) {
+	now := time.Now()
+	for _, from := range []time.Time{{}, now, now.Add(-time.Hour), now.Add(time.Hour), now.Round(0).Add(-time.Hour)} {
+		if got := wallClockJump(from, now); got != 0 {
+			t.Errorf("wallClockJump(%v, %v) = %v, want 0", from, now, got)
+		}
+	}
+}
+
 // TestSleepIsSeenWhateverBecomesOfTheTimeOfDay checks that a suspend is detected even if the wall clock is
 // corrected when the machine resumes.
 func TestSleepIsSeenWhateverBecomesOfTheTimeOfDay(t *testing.T) {

@@ -3,7 +3,6 @@ package upstream
 import (
 	"regexp"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/routing"
@@ -24,12 +23,10 @@ type Reader interface {
 // Classify analyzes a query string to decide where it may run and what state it leaves. It makes the
 // classifier's verdict more conservative if the catalog may be stale, or if a standby has recently rejected
 // the statement.
-func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now int64) *lb.Verdict {
+func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now int64, scratch *lb.Scratch) *lb.Verdict {
 	known := d.Catalog.Get(now)
 	classifier := d.cluster.Settings().Classifier
-	buf, _ := scratches.Get().(*scratch)
-	defer scratches.Put(buf)
-	v := classifier.Classify(known.Catalog, settings, sql, &buf.Scratch)
+	v := classifier.Classify(known.Catalog, settings, sql, scratch)
 	switch {
 	case known.Catalog == nil && (v.Unknown || len(v.Executes) > 0) && !d.Catalog.Failing():
 		// Any table or view may run code that changes the session. Only the catalog can tell what to ask the server for.
@@ -61,7 +58,7 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 		}
 		clearGuarantees(w, known.Trust)
 		return w
-	case (v.Read || v.Inner || v.Conditions != nil) && classifier.Denied(d.Name, &buf.Scratch, now):
+	case (v.Read || v.Inner || v.Conditions != nil) && classifier.Denied(d.Name, scratch, now):
 		w := notRead(v, routing.StandbyError, "it recently failed on a standby")
 		// If this is an EXECUTE, the prepared statement that it runs must not count as a read either.
 		w.Inner = false
@@ -84,10 +81,8 @@ func cachedCatalogDecides(v *lb.Verdict, known *catalog.Schema, by Reader) bool 
 }
 
 // ClassifyBy returns the classifier's own verdict under the given schema, however stale that may be.
-func (d *Database) ClassifyBy(known *catalog.Schema, sql []byte, settings lb.LexSettings) *lb.Verdict {
-	buf, _ := scratches.Get().(*scratch)
-	defer scratches.Put(buf)
-	return d.cluster.Settings().Classifier.Classify(known.Catalog, settings, sql, &buf.Scratch)
+func (d *Database) ClassifyBy(known *catalog.Schema, sql []byte, settings lb.LexSettings, scratch *lb.Scratch) *lb.Verdict {
+	return d.cluster.Settings().Classifier.Classify(known.Catalog, settings, sql, scratch)
 }
 
 // DenyOnStandby routes statements with the same fingerprint as sql to the primary for denyTime.
@@ -161,12 +156,3 @@ var namesSettings = regexp.MustCompile(`(?i)set_config|function|procedure|extens
 func mayNameSettings(sql []byte) bool {
 	return sql == nil || namesSettings.Match(lb.WithoutComments(sql))
 }
-
-// scratch is an lb.Scratch with padding, so that two CPUs never write to the same cache line.
-type scratch struct {
-	lb.Scratch
-	_ [128]byte
-}
-
-// scratches is shared by all sessions, because a recently used buffer is likely to be in the CPU cache.
-var scratches = sync.Pool{New: func() any { return new(scratch) }}
