@@ -67,9 +67,10 @@ type clientSession struct {
 		timer      *statementTimer // nil while log.slow is off
 		// lingerUntil is the time until which the session keeps its idle connection to the primary instead of
 		// releasing it. It is zero if the session is not doing so.
-		lingerUntil        time.Time
-		lingerTimerRunning bool // true while a goroutine (endLinger) waits for lingerUntil
-		parkTimerRunning   bool // true while a timer is due to call parkIdleTx
+		lingerUntil         time.Time
+		lingerTimerRunning  bool // true while a goroutine (endLinger) waits for lingerUntil
+		parkTimerRunning    bool // true while a timer is due to call parkIdleTx
+		presumeTimerRunning bool // true while the timer of limitPresuming runs
 
 		rerouted   bool // true if the destination of the session's route has changed, so that the session must end
 		cancelling bool // true while client input is blocked to cancel a timed-out statement

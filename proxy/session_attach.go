@@ -55,6 +55,9 @@ func (s *clientSession) applyRequests() (placed core.Slot) {
 		s.endSampleWait()
 	}
 	s.limitLinger(want.Linger)
+	if want.Presumes {
+		s.limitPresuming()
+	}
 	if want.Listen != nil {
 		s.env.database.Listen(s, s.client.Account.Database, want.Listen.Names, want.Listen.Encoding, want.Listen.Waits)
 	}

@@ -131,3 +131,17 @@ func metricText(t *testing.T, m prometheus.Metric) string {
 	}
 	return fmt.Sprintf("%s=%g", out.GetLabel()[0].GetValue(), out.GetGauge().GetValue())
 }
+
+// TestPresumedPinEnds checks that an idle session loses a pin for which the server was not asked after the last statement.
+func TestPresumedPinEnds(t *testing.T) {
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
+	conn := l.client()
+	exec(t, conn, "SELECT pg_advisory_lock(n) FROM generate_series(1, 1000) n")
+	for n := range 20 {
+		exec(t, conn, fmt.Sprintf("SELECT pg_advisory_unlock(n) FROM generate_series(%d, %[1]d) n", n+1))
+	}
+	exec(t, conn, "SELECT pg_advisory_unlock(n) FROM generate_series(21, 1000) n")
+	await.True(t, "the session has no pin", func() bool {
+		return !slices.ContainsFunc(l.Sessions(), func(s SessionInfo) bool { return len(s.Pinned) > 0 })
+	})
+}

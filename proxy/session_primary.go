@@ -187,3 +187,17 @@ func (s *clientSession) endLinger(ctx context.Context) {
 		})
 	}
 }
+
+// limitPresuming makes sure that the session core verifies its presumed pins within core.PresumeTime. s.mu must be held.
+func (s *clientSession) limitPresuming() {
+	if s.mu.presumeTimerRunning {
+		return
+	}
+	s.mu.presumeTimerRunning = true
+	time.AfterFunc(core.PresumeTime, func() {
+		s.callCore(func(machine *core.Core) {
+			s.mu.presumeTimerRunning = false
+			machine.StopPresuming()
+		})
+	})
+}

@@ -71,28 +71,35 @@ func (own *settings) wantedChannels() []string {
 		return channels
 	}
 	var added []string
+	seen := make(map[string]bool)
 	for i := range own.uncommitted {
-		if e := &own.uncommitted[i]; e.kind == lb.EffectListen {
-			added = append(added, e.names[0])
+		if e := &own.uncommitted[i]; e.kind == lb.EffectListen && !seen[e.names[0]] {
+			added, seen[e.names[0]] = append(added, e.names[0]), true
 		}
 	}
 	return append(channels, Without(added, channels)...)
 }
 
-// Without returns the elements of channels that are not in others, in their original order and without
-// duplicates.
+// Without returns the elements of channels that are not in others, in their original order. It needs no hash table in the
+// usual cases, in which one list is short or the two are nearly equal.
 func Without(channels, others []string) (rest []string) {
-	seen := make(map[string]bool, len(others))
-	for _, name := range others {
-		seen[name] = true
-	}
+	ahead := others
 	for _, name := range channels {
-		if !seen[name] {
-			seen[name] = true
+		if i := slices.Index(ahead[:min(2, len(ahead))], name); i >= 0 {
+			ahead = ahead[i+1:]
+		} else {
 			rest = append(rest, name)
 		}
 	}
-	return rest
+	const few = 4
+	if min(len(rest), len(others)) <= few {
+		return slices.DeleteFunc(rest, func(name string) bool { return slices.Contains(others, name) })
+	}
+	excluded := make(map[string]bool, len(others))
+	for _, name := range others {
+		excluded[name] = true
+	}
+	return slices.DeleteFunc(rest, func(name string) bool { return excluded[name] })
 }
 
 // committedChannels returns the channels from the session's committed LISTEN statements. knowsChannels

@@ -165,6 +165,7 @@ func (c *Core) ChannelsJoined(ok bool) {
 	}
 	if c.settings.pinned(pinListen) && len(Without(l.wanted, l.shared)) > 0 {
 		c.settings.voidCounts(pinListen) // the count leaves out the shared channels
+		c.settings.stopPresuming()
 	}
 	if l.joined(ok); ok {
 		c.settings.clearOwnListen()
@@ -297,14 +298,14 @@ func ForChannels(command string, channels []string) string {
 // excludeShared rewrites the query that fetches the session's pins (queryPins), so that channels served by
 // the shared LISTEN connection do not pin the session.
 func (l *listenState) excludeShared(sql string) string {
-	if len(l.shared) == 0 {
+	const all = "pg_catalog.pg_listening_channels()"
+	if len(l.shared) == 0 || !strings.Contains(sql, all) {
 		return sql
 	}
 	names := make([]string, len(l.shared))
 	for i, name := range l.shared {
 		names[i] = sqlquote.ASCIILiteral(name)
 	}
-	const all = "pg_catalog.pg_listening_channels()"
 	return strings.Replace(sql, all, all+" AS c WHERE c OPERATOR(pg_catalog.<>) ALL (ARRAY["+strings.Join(names, ", ")+"])", 1)
 }
 

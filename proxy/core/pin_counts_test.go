@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
@@ -27,6 +28,11 @@ func (h *holder) run(sql string, change int) {
 	}
 	h.items += change
 	h.answer("C OK")
+	h.answerStateQuery()
+}
+
+// answerStateQuery answers the state query if the session sends one now.
+func (h *holder) answerStateQuery() {
 	h.got[Primary].Reset()
 	h.core.Settle()
 	h.take(nil)
@@ -87,6 +93,61 @@ func TestRemovalIsLinear(t *testing.T) {
 				if most := 2 * countAfter * items; pinned() || h.listed > most {
 					t.Errorf("%s, %d times, transaction mode %v: pinned %v and %d items listed, want false and at most %d",
 						c.remove, singly, pooled, pinned(), h.listed, most)
+				}
+			}
+		}
+	}
+}
+
+// TestHiddenChangesAreLinear checks statements that do not show how many items they add or remove. The server must list a
+// bounded number of items for each, and the pin must end however the last item goes.
+func TestHiddenChangesAreLinear(t *testing.T) {
+	const items = 1000
+	for _, c := range []struct {
+		kind             int
+		add, remove, all string
+	}{
+		{0, "LISTEN c", "UNLISTEN c; SELECT 1", "UNLISTEN *"},
+		{1, "DECLARE c CURSOR WITH HOLD FOR SELECT 1", "CLOSE c; SELECT 1", "CLOSE ALL"},
+		{2, "SELECT asks()", "SELECT asks()", "SELECT pg_advisory_unlock_all()"},
+	} {
+		for name, end := range map[string]func(*holder){
+			"singly": func(h *holder) {
+				for h.items > 0 {
+					h.run(c.remove, -1)
+				}
+			},
+			"by a command": func(h *holder) { h.run(c.all, -h.items) },
+			"unseen": func(h *holder) {
+				if h.run(c.remove, -h.items); h.core.Requests().Presumes {
+					h.core.StopPresuming()
+					h.answerStateQuery()
+				}
+			},
+			"before a switchover": func(h *holder) {
+				h.run(c.remove, -h.items)
+				h.core.PrepareSwitchover(false)
+				h.answerStateQuery()
+			},
+		} {
+			for _, pooled := range []bool{false, true} {
+				h := &holder{play: newPlay(t), t: t, kind: c.kind}
+				if h.env.adjust = func(v *lb.Verdict) { v.AskedSettings = nil }; pooled {
+					h.core.Begin(Start{Statements: NewStatements(), MaxStatements: 10})
+				}
+				pinned := func() bool { return h.core.settings.pinned(listedPins[c.kind].pin) }
+				for range items {
+					h.run(c.add, 1)
+				}
+				for range items / 2 {
+					if h.run(c.remove, -1); !pinned() {
+						t.Fatalf("%s: the pin has ended with %d items left", c.remove, h.items)
+					}
+				}
+				end(h)
+				if most := 3 * itemsPerQuery * items; pinned() || h.core.Requests().Presumes || h.listed > most {
+					t.Errorf("%s, ended %s, transaction mode %v: pinned %v and %d items listed, want false and at most %d",
+						c.remove, name, pooled, pinned(), h.listed, most)
 				}
 			}
 		}

@@ -346,6 +346,7 @@ func (own *settings) dropLostPins(undone bool) pin {
 	}
 	own.pins &^= pinBound
 	own.voidCounts(pinBound)
+	own.stopPresuming()
 	return lost
 }
 

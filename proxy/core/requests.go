@@ -26,6 +26,9 @@ type Requests struct {
 	// Linger is true while the session keeps its connection in case the client queries currval or lastval
 	// next. The caller must call StopLingering after LingerTime.
 	Linger bool
+	// Presumes is true while the session has a pin whose state it may have removed (pin_counts.go). The caller must call
+	// StopPresuming within PresumeTime.
+	Presumes bool
 	// Listen gives the channels on which the shared LISTEN connection must listen for this session. It is nil
 	// if there is no new request.
 	Listen *Channels
@@ -64,7 +67,7 @@ type Channels struct {
 
 // Requests returns the actions that the session currently needs from the caller.
 func (c *Core) Requests() Requests {
-	r := Requests{Released: c.detached[:c.releasedCount], Linger: c.sequences.lingering()}
+	r := Requests{Released: c.detached[:c.releasedCount], Linger: c.sequences.lingering(), Presumes: c.settings.presumes()}
 	c.router.fillRequests(&r)
 	r.Conn.ID, r.Conn.Uses = c.sequences.lastWriteUse()
 	if check := &c.rare.shutdownCheck; check.open {

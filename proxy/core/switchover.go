@@ -24,6 +24,7 @@ func (c *Core) PrepareSwitchover(recent bool) (wait bool) {
 	if own.pinned(pinUnclassified) {
 		own.recheckUnclassified(p)
 	}
+	own.stopPresuming()
 	switch {
 	case own.pinned(pinUnknown): // waiting cannot save the session
 		return false
