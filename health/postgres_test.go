@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -374,5 +375,39 @@ func TestSampleForgets(t *testing.T) {
 	})
 	if r := replayed(w.Sampler().Samples(), "h2"); r.Backend != "" {
 		t.Errorf("the primary is still listed as a standby: %+v", r)
+	}
+}
+
+// TestConfigVersion checks that a probe shows a reload, even if the monitor role may not read its time.
+func TestConfigVersion(t *testing.T) {
+	pg := pgtest.StartCluster(t, pgtest.Options{}).Primary()
+	conn := ConnConfig(func(string) (*pgconn.Config, error) { return pgconn.ParseConfig(pg.DSN("postgres", pgtest.MonitorUser)) })
+	version := func(ctx context.Context) string {
+		p := prober{walOptional: func() bool { return false }}
+		session, raw, err := p.connector.connect(ctx, conn, "h1", loginTimeout)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := pgprobe.Keep(session, raw, nil)
+		defer c.Close()
+		f, err := p.firstQuery(ctx, c, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return f.configVersion
+	}
+	run := func(sql string) {
+		if err := pg.Exec(t.Context(), "postgres", sql); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	for _, zone := range []string{"Asia/Tokyo", "Etc/GMT"} {
+		before := version(ctx)
+		run("ALTER SYSTEM SET TimeZone = '" + zone + "'")
+		run("SELECT pg_reload_conf()")
+		await.True(t, "the version changes", func() bool { return version(ctx) != before })
+		run("REVOKE EXECUTE ON FUNCTION pg_conf_load_time FROM PUBLIC")
 	}
 }

@@ -276,7 +276,7 @@ func (p *prober) observation(a outcome) cluster.Observation {
 	case a.err == nil:
 		o.Alive, o.Ready = true, true
 		o.Role, o.SystemID, o.Timeline = f.role, f.systemID, f.timeline
-		o.PostmasterAt = f.startedAt
+		o.PostmasterAt, o.ConfigVersion, o.DefaultsToReadOnly = f.startedAt, f.configVersion, f.defaultsToReadOnly
 		o.Isolation, o.NoPositions, o.LockWaiters, o.EmptySettings = f.isolation, f.noPositions, f.lockWaiters, f.emptySettings
 		o.SyncNames, o.Streaming, o.CommitWaits, o.KeepsLog = f.syncNames, f.streaming, f.commitStillWaiting, f.replicationSlots
 		o.Slots, o.FreeSlots = f.connectionSlots, f.connectionSlots-f.clients

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/postgres/keepalive"
 	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
 )
@@ -51,6 +52,9 @@ type serverInfo struct {
 	// counted.
 	clients          int
 	replicationSlots []cluster.Slot
+	// configVersion and defaultsToReadOnly are described at cluster.Observation.
+	configVersion      string
+	defaultsToReadOnly bool
 	// clock is the server's time in microseconds since 1970, read between queriedAt and respondedAt. It is 0
 	// if unknown.
 	clock                  int64
@@ -148,6 +152,7 @@ func prepareFactsSQL(wal func(column string) string) string {
 	` + wal(`(SELECT string_agg(concat_ws(' ', slot_name, restart_lsn, active), ',')
 		FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary AND restart_lsn IS NOT NULL)`) + `,
 	current_setting('default_transaction_isolation'),
+	` + keepalive.LoadedSQL + `, current_setting('default_transaction_read_only'),
 	CASE WHEN pg_is_in_recovery() THEN
 		(SELECT string_agg(pid::text, ' ') FROM pg_stat_activity WHERE wait_event_type = 'Lock' HAVING bool_or(backend_type = 'startup')) END,
 	` + wal(`CASE WHEN pg_last_wal_replay_lsn() IS NULL THEN (SELECT checkpoint_lsn FROM pg_control_checkpoint()) END`) + `,
@@ -164,6 +169,10 @@ const endedSQL = `CASE WHEN NOT pg_is_in_recovery() THEN
 // the primary has failed in the middle of a record, so it also checks whether replay waits for more WAL.
 const replayedAllSQL = `pg_is_in_recovery() AND (pg_last_wal_replay_lsn() = pg_last_wal_receive_lsn() OR EXISTS (
 		SELECT FROM pg_stat_activity WHERE backend_type = 'startup' AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')))`
+
+// reportedValuesSQL stands in for the time of the last reload if the monitor role may not read that time.
+const reportedValuesSQL = `(SELECT string_agg(current_setting(n), ' ') FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle',
+		'standard_conforming_strings', 'default_transaction_read_only', 'search_path']) n)`
 
 // startedSQL is an SQL expression for the server's start time in microseconds since 1970.
 const startedSQL = `(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint`
@@ -190,6 +199,9 @@ func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last
 	// The connection has the server's default isolation level, which may be serializable. A standby rejects that.
 	results, err := conn.Exec(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "+query)
 	answered := time.Now()
+	if strings.Contains(pgprobe.Unavailable(err), "pg_conf_load_time") && strings.Contains(query, keepalive.LoadedSQL) {
+		return queryServerInfo(ctx, conn, "DEALLOCATE ALL; "+strings.Replace(query, keepalive.LoadedSQL, reportedValuesSQL, 1), last)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("query health: %w", err)
 	}
@@ -259,6 +271,7 @@ func parseServerInfo(r *row) *serverInfo {
 		}
 	}
 	f.isolation = r.text()
+	f.configVersion, f.defaultsToReadOnly = r.text(), r.text() == "on"
 	for pid := range strings.FieldsSeq(r.text()) {
 		f.lockWaiters = append(f.lockWaiters, uint32(r.parseUint(pid, 32)))
 	}

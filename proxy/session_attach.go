@@ -81,6 +81,7 @@ func (s *clientSession) fillSlot(slot core.Slot, serverConn *pool.LeasedConn) {
 		defaults = serverConn.Defaults.Params
 	}
 	s.mu.core.Attach(slot, core.Attachment{
+		Params: serverConn.Params, ChangedParams: serverConn.ChangedParams(),
 		Defaults: defaults, Backend: serverConn.Backend, ID: serverConn.ID, Fresh: serverConn.Fresh, Writable: serverConn.Term != nil, Server: serverConn.Started, State: serverConn.State,
 		Uses: serverConn.Uses, PID: serverConn.PID, Name: conn.appName, Restores: s.client.settingsToRestore(serverConn.BackendConn),
 	})

@@ -182,3 +182,6 @@ func (e *sessionEnv) setReadBackend(r *upstream.Routing, name string) string {
 func (e *sessionEnv) avoid(backend string) {
 	e.avoided, e.avoidedUntil = backend, e.time()+int64(standbyAvoidTime)
 }
+
+// AvoidStandby implements core.Env.
+func (e *sessionEnv) AvoidStandby(standby string) { e.avoid(standby) }

@@ -133,6 +133,14 @@ func (e *sessionEnv) ParameterStatus(slot core.Slot, name, value []byte, own boo
 	}
 }
 
+// SharesReadOnlyDefault implements core.Env. If the probes have yet to see the value, it presumes that servers which agreed
+// have both been reloaded.
+func (e *sessionEnv) SharesReadOnlyDefault(standby string, on bool) bool {
+	seen := e.cluster.Observations()
+	primary := seen[e.cluster.State().Primary]
+	return primary.Ready && (primary.DefaultsToReadOnly == on || primary.DefaultsToReadOnly == seen[standby].DefaultsToReadOnly)
+}
+
 // safeEncoding reports whether the named encoding never uses ASCII bytes inside multibyte characters. All
 // server encodings are safe (PostgreSQL manual, "Character Set Support").
 func safeEncoding(name []byte) bool {

@@ -143,6 +143,10 @@ type Observation struct {
 	Isolation string // the server's default_transaction_isolation; "" if unknown
 	Slots     int    // number of connections that the server allows to non-superusers; 0 if unknown
 	FreeSlots int    // unused part of Slots; negative if superusers use reserved connections
+	// ConfigVersion changes when the server reloads its configuration, and DefaultsToReadOnly is its
+	// default_transaction_read_only. Only the probing member knows them.
+	ConfigVersion      string
+	DefaultsToReadOnly bool
 	// EmptySettings lists those of the watched custom settings for which the server has no default.
 	EmptySettings []string
 	// LoginRefused is the server's error message if it rejects logins of the monitor role. The server can

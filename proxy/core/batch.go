@@ -46,6 +46,7 @@ type batch struct {
 	visibilityFailures uint8
 	readsOnPrimary     bool  // the batch goes to the primary even if it only reads
 	connectFailures    uint8 // failed attempts to acquire a standby connection
+	refreshesStandby   bool  // the batch waits under rule 3 of server_params.go
 
 	// failure, if not nil, is the ErrorResponse that the client receives instead of a result, because its
 	// transaction cannot continue.
@@ -66,6 +67,13 @@ type batch struct {
 // maxConnectFailures limits the attempts to acquire a standby connection for one batch while the primary is
 // draining. The limit is needed because every standby may refuse connections.
 const maxConnectFailures = 8
+
+// standbyFailed withdraws the batch from a standby that cannot run it. The batch goes to the primary, unless that is draining.
+func (b *batch) standbyFailed(draining bool) {
+	b.slot, b.state, b.candidate = None, max(b.state, batchRoutable), ""
+	b.connectFailures++
+	b.readsOnPrimary = !draining || b.connectFailures >= maxConnectFailures
+}
 
 // batchKind classifies a batch by the kind of server it needs. Each message has a kind, and the batch takes
 // the highest one.

@@ -90,6 +90,7 @@ func (c *Core) Closed() bool { return c.phase == sessionClosed }
 // Attach gives the session a server connection for slot.
 func (c *Core) Attach(slot Slot, a Attachment) {
 	s := c.exchange.attach(slot, a)
+	c.settings.beginParams(s, &a)
 	if len(a.Restores) > 0 {
 		c.settings.restoreLogin(a.Restores)
 	}
@@ -124,9 +125,7 @@ func (c *Core) AttachFailed(slot Slot, raw []byte) {
 		c.End(pinListen.lostError())
 	case slot == Standby:
 		if b := &c.input.batch; b.slot == Standby {
-			b.slot, b.state, b.candidate = None, max(b.state, batchRoutable), ""
-			b.connectFailures++
-			b.readsOnPrimary = !c.router.isDraining() || b.connectFailures >= maxConnectFailures
+			b.standbyFailed(c.router.isDraining())
 		}
 	case c.exchange.replayPending():
 		c.exchange.failReplay(raw)

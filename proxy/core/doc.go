@@ -114,7 +114,7 @@
 //     reads (timed_read.go).
 //   - settings tracks the client's settings (settings.go) and applies them to other connections
 //     (apply_settings.go). It also tracks LISTEN channels (channels.go), reported parameters
-//     (reported_params.go) and pins (pins.go, pin_counts.go, precaution.go, state_query.go).
+//     (reported_params.go, server_params.go) and pins (pins.go, pin_counts.go, precaution.go, state_query.go).
 //   - sequences tracks currval and lastval, which cannot be moved to another connection (sequences.go).
 //   - listenState handles notifications from the LISTEN connection that all clients share (listen.go).
 //

@@ -71,6 +71,11 @@ type Balancer interface {
 	// EmptyByDefault reports whether health checks find the custom setting undefined or empty on the primary and on every
 	// standby that may run a read. standby names the one that the session holds, or is "".
 	EmptyByDefault(name, standby string) bool
+	// SharesReadOnlyDefault reports whether the primary probably has the default_transaction_read_only that the standby
+	// has just reported.
+	SharesReadOnlyDefault(standby string, on bool) bool
+	// AvoidStandby keeps Choose from returning the standby to this session for a short time.
+	AvoidStandby(standby string)
 	// PrimaryAbsent reports whether the proxy has no primary.
 	PrimaryAbsent() bool
 	// Readers returns the standbys that take the session's reads. Without a primary to fall back on, a read may use any
@@ -231,6 +236,9 @@ type Attachment struct {
 	// or ALTER DATABASE ran in between. The core applies them to the connection, unless the client has set
 	// its own values.
 	Restores []Setting
+	// Params lists the ParameterStatus values of the connection's login, and must not be modified while the session
+	// holds it. ChangedParams lists the current values that differ from them. The core does not retain that slice.
+	Params, ChangedParams []pgwire.Parameter
 	// Defaults lists the ParameterStatus values that this server currently reports to a new login like the
 	// session's. It is nil if they are unknown.
 	Defaults []pgwire.Parameter

@@ -17,8 +17,8 @@ import (
 // methods.
 var owners = map[string][]string{
 	"statements":    {"statements.go", "classify.go", "prepare.go", "reprepare.go", "renames.go", "closed_statements.go"},
-	"settings":      {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "pin_counts.go", "precaution.go", "tx_defaults.go", "search_path.go", "plans.go", "conn_fit.go", "deferred_settings.go"},
-	"rareSettings":  {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "pins.go", "pin_counts.go", "precaution.go", "search_path.go", "plans.go", "deferred_settings.go"},
+	"settings":      {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "server_params.go", "pins.go", "pin_counts.go", "precaution.go", "tx_defaults.go", "search_path.go", "plans.go", "conn_fit.go", "deferred_settings.go"},
+	"rareSettings":  {"settings.go", "apply_settings.go", "channels.go", "state_query.go", "reported_params.go", "server_params.go", "pins.go", "pin_counts.go", "precaution.go", "search_path.go", "plans.go", "deferred_settings.go"},
 	"sequences":     {"sequences.go"},
 	"listenState":   {"listen.go", "requests.go"},
 	"missedContext": {"missed_context.go"},

@@ -13,6 +13,9 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	if next := c.awaitConn(); next != sendNow {
 		return next
 	}
+	if next := c.compareStandby(); next != sendNow {
+		return next
+	}
 	c.restoreSession()
 	if next := c.admitBatch(base); next != sendNow {
 		return next

@@ -21,6 +21,8 @@ type reportedParams struct {
 	// compared with the client's values, by the address of its first element. It lets the core skip a list
 	// that it has already seen.
 	defaults [numSlots]*pgwire.Parameter
+	// agrees is true for a slot if neither side has changed since reportCurrent compared its connection with the client.
+	agrees [numSlots]bool
 }
 
 // settingKeyword returns a lowercase word that appears in any SET statement for the named parameter. It
@@ -65,7 +67,7 @@ func (own *settings) reportDefaults(slot Slot, defaults []pgwire.Parameter) (mes
 		return nil
 	}
 	for i, p := range defaults {
-		if i < len(r.params) && r.params[i] == p || !own.isOutdated(p) || !own.noteReported([]byte(p.Name), p.Value) {
+		if i < len(r.params) && r.params[i] == p || !own.isOutdated(slot, p) || !own.noteReported([]byte(p.Name), p.Value) {
 			continue
 		}
 		r.defaults = [numSlots]*pgwire.Parameter{} // the other server may have different defaults
@@ -92,12 +94,12 @@ func (own *settings) resetValue(name string) string {
 
 // isOutdated reports whether the client should get the server's default p if it has another value. That holds for the
 // version after a major upgrade. In transaction mode it also holds for the parameters that settingKeyword covers, unless
-// the client has set them.
-func (own *settings) isOutdated(p pgwire.Parameter) bool {
+// the client has set them. A standby's default may be one that the primary does not have.
+func (own *settings) isOutdated(slot Slot, p pgwire.Parameter) bool {
 	if p.Name == "server_version" {
 		return majorVersion(p.Value) > majorVersion(own.reported.value(p.Name))
 	}
-	return own.pooled && settingKeyword(p.Name) != "" && !own.has(strings.ToLower(p.Name))
+	return own.pooled && slot == Primary && settingKeyword(p.Name) != "" && !own.has(strings.ToLower(p.Name))
 }
 
 // majorVersion returns the number with which a value of server_version begins.
@@ -122,7 +124,7 @@ func (own *settings) noteReported(name []byte, value string) bool {
 	if !slices.ContainsFunc(own.reportedBefore, func(b pgwire.Parameter) bool { return b.Name == p.Name }) {
 		own.reportedBefore = append(own.reportedBefore, *p)
 	}
-	p.Value = value
+	p.Value, r.agrees = value, [numSlots]bool{}
 	return true
 }
 
@@ -135,7 +137,7 @@ func (own *settings) restoreReported() (messages []byte) {
 		if now.Value == p.Value {
 			continue
 		}
-		now.Value = p.Value
+		now.Value, r.agrees = p.Value, [numSlots]bool{}
 		own.env.ParameterStatus(Primary, []byte(p.Name), []byte(p.Value), true)
 		messages = pgwire.AppendParameterStatus(messages, p.Name, p.Value)
 	}

@@ -257,6 +257,9 @@ func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 // endBatch is called when the server in slot has completed a client batch. done is the pending response for
 // the batch's last message.
 func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
+	if reports := x.settings.reportCurrent(x.server[slot]); reports != nil {
+		x.toClient(slot, reports)
+	}
 	x.endRead(done, false)
 	if x.cold != noColdState {
 		failed := done.failed || x.replay.toSkip.refused
@@ -380,8 +383,8 @@ func (x *exchange) skipToSync(slot Slot) {
 
 // handleParameterStatus handles a ParameterStatus message and returns true if it is to be forwarded to the
 // client. The client receives the reports that its own statements cause on the primary or in a transaction on
-// the standby, and the primary's unsolicited reports. Reports caused by internal queries are hidden, unless
-// they reveal a changed server default. e is the oldest pending response, or nil.
+// the standby, and the primary's unsolicited reports. Other reports are hidden, unless they reveal a changed default
+// of the primary, and reach the client under the rules of server_params.go. e is the oldest pending response, or nil.
 func (x *exchange) handleParameterStatus(slot Slot, e *pendingResponse, body []byte) bool {
 	// An error in a statement that the core prepares again aborts the client's transaction, which undoes its settings.
 	internal := e != nil && e.hidden && !(e.awaited && e.failed && !x.replay.pending)
@@ -390,7 +393,8 @@ func (x *exchange) handleParameterStatus(slot Slot, e *pendingResponse, body []b
 	if !ok {
 		return forward
 	}
-	forward = forward || internal && e.purpose.setsUp() && x.settings.hasNewDefault(string(name), value)
+	x.settings.noteServerParam(x.server[slot], name, value)
+	forward = forward || internal && slot == Primary && e.purpose.setsUp() && x.settings.hasNewDefault(string(name), value)
 	x.env.ParameterStatus(slot, name, value, forward)
 	if !internal && x.settings.isForeignAppName(x.server[slot], name, value) {
 		x.toClient(slot, x.settings.reportAppName())
@@ -398,6 +402,8 @@ func (x *exchange) handleParameterStatus(slot Slot, e *pendingResponse, body []b
 	}
 	if forward {
 		x.settings.noteReported(name, string(value))
+	} else if e != nil && !internal { // PostgreSQL 13 reports a reload before the rows
+		x.toClient(slot, x.settings.reportCurrent(x.server[slot]))
 	}
 	return forward
 }

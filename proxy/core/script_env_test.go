@@ -57,6 +57,8 @@ type fakeEnv struct {
 	counts      bool // CountRead is an event
 	signals     bool // every process ID in a signal belongs to a session
 
+	readOnlyStandby bool // only the standby has default_transaction_read_only
+
 	untilWrite    bool
 	readsAlone    bool // DefaultsToReadCommitted
 	unopened      int  // transactions that ended unopened
@@ -85,6 +87,8 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 		return n
 	}
 	switch key {
+	case "read-only-standby":
+		e.readOnlyStandby = value == "on"
 	case "until-write":
 		e.untilWrite = true
 	case "reads-alone":
@@ -227,6 +231,9 @@ func (*fakeEnv) SettingsRead(sql []byte) ([]lb.SettingRead, bool) {
 
 func (e *fakeEnv) SchemaRound() uint64                { return e.roles }
 func (e *fakeEnv) EmptyByDefault(string, string) bool { return e.emptyCustom }
+
+func (e *fakeEnv) SharesReadOnlyDefault(string, bool) bool { return !e.readOnlyStandby }
+func (e *fakeEnv) AvoidStandby(standby string)             { e.event("avoids %s", standby) }
 
 func (e *fakeEnv) PrimaryAbsent() bool      { return e.absent }
 func (e *fakeEnv) BalancesSnapshots() bool  { return !e.snapshots || e.absent }

@@ -27,6 +27,8 @@ import (
 //	    returned           it is the connection that any session released last
 //	    writable           for a read-only session, the server is the primary
 //	    defaults=(N,V)     a new login reports value V for parameter N
+//	    login=(N,V)        the connection's login has reported value V for parameter N
+//	    changed=(N,V)      the connection has reported that value to an earlier session
 //	    restores=(N,V)     the session's login had value V for setting N
 //	refuse SLOT          fail the connection request
 //	lost SLOT            close the server connection
@@ -58,7 +60,7 @@ import (
 //	    counts             print the reads that are counted
 //	    now                the time for TxAge, in milliseconds
 //	version V            begin the session with this server_version
-//	initial-params       begin the session with TimeZone UTC and DateStyle ISO
+//	initial-params       begin the session with TimeZone UTC, DateStyle ISO, and further values as NAME=VALUE
 //	read-only            begin the session as read-only
 //	share [listens] [room=N]
 //	                     begin the session in transaction mode, optionally with a shared LISTEN
@@ -172,6 +174,10 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 			switch arg.Key {
 			case "restores":
 				a.Restores = append(a.Restores, Setting{Name: arg.Vals[0], Value: arg.Vals[1]})
+			case "login":
+				a.Params = append(a.Params, pgwire.Parameter{Name: arg.Vals[0], Value: arg.Vals[1]})
+			case "changed":
+				a.ChangedParams = append(a.ChangedParams, pgwire.Parameter{Name: arg.Vals[0], Value: arg.Vals[1]})
 			case "defaults":
 				a.Defaults = append(a.Defaults, pgwire.Parameter{Name: arg.Vals[0], Value: arg.Vals[1]})
 			}
@@ -221,6 +227,9 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 		p.core.Suspend()
 	case "initial-params":
 		p.start.Params = []pgwire.Parameter{{Name: "TimeZone", Value: "UTC"}, {Name: "DateStyle", Value: "ISO"}}
+		for _, arg := range d.CmdArgs {
+			p.start.Params = append(p.start.Params, pgwire.Parameter{Name: arg.Key, Value: arg.Vals[0]})
+		}
 		p.core.Begin(p.start)
 	case "version":
 		p.start.Params = []pgwire.Parameter{{Name: "server_version", Value: d.CmdArgs[0].Key}}

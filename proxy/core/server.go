@@ -22,6 +22,7 @@ type server struct {
 	// message since.
 	defaultsReadOnly bool
 	loginAppName     string // application_name sent when the connection was opened
+	params           serverParams
 	use              connUse
 	tx               byte // transaction status of the last ReadyForQuery
 
@@ -236,7 +237,7 @@ func (s *server) beginUse(slot Slot, a Attachment, out *Output) {
 		names: s.names, shared: s.shared, uses: s.uses, settings: s.settings, custom: s.custom, sendsWarnings: s.sendsWarnings, hidesWarnings: s.hidesWarnings,
 		residue: s.residue, inherited: s.inherited, proof: s.proof, proven: s.proven, path: s.path, inheritsTypes: s.path != "",
 		plans:     cachedPlans{made: s.plans.made, inherited: s.plans.made, parseKey: s.plans.parseKey},
-		responses: s.responses[:0], writes: s.writes[:0], hasCheck: s.hasCheck,
+		responses: s.responses[:0], writes: s.writes[:0], hasCheck: s.hasCheck, params: serverParams{changed: s.params.changed[:0]},
 	}
 	if s.run == 0 {
 		s.run = a.ID | unknownRun

@@ -2,6 +2,7 @@ package pool
 
 import (
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -55,7 +56,9 @@ type BackendConn struct {
 	// State describes the session state that earlier sessions have left in the connection.
 	State *core.ConnState
 	// changedParams holds the parameters whose last ParameterStatus value differs from their value at login.
-	changedParams map[string]string
+	changedParams []pgwire.Parameter
+	// reloads is the value of backendPool.reloads for which Params is known to be right.
+	reloads uint64
 
 	// The following fields are guarded by Pool.mu. The caller that has checked the connection out may read
 	// Uses without the lock, because it does not change during a checkout.
@@ -92,17 +95,14 @@ func (c *BackendConn) quiet() bool { return c.sock.Quiet() }
 
 // NoteParameter records a ParameterStatus message received after the login.
 func (c *BackendConn) NoteParameter(name, value string) {
-	for _, p := range c.Params {
-		if p.Name == name && p.Value == value {
-			delete(c.changedParams, name)
-			return
-		}
+	c.changedParams = slices.DeleteFunc(c.changedParams, func(p pgwire.Parameter) bool { return p.Name == name })
+	if now := (pgwire.Parameter{Name: name, Value: value}); !slices.Contains(c.Params, now) {
+		c.changedParams = append(c.changedParams, now)
 	}
-	if c.changedParams == nil {
-		c.changedParams = make(map[string]string)
-	}
-	c.changedParams[name] = value
 }
+
+// ChangedParams returns the current values that differ from Params. The slice is valid until the next call of NoteParameter.
+func (c *BackendConn) ChangedParams() []pgwire.Parameter { return c.changedParams }
 
 // Terminate sends a Terminate message, so that the server does not log a lost client, and closes the
 // connection. No other goroutine may be using the connection.

@@ -15,6 +15,7 @@ type InitialParams struct {
 	Params  []pgwire.Parameter
 	Notices []byte // complete NoticeResponse messages
 	gen     uint64
+	reloads uint64    // see BackendConn.reloads
 	checked time.Time // when the server was last known to accept this user
 }
 
@@ -29,7 +30,7 @@ func (p *Pool) ParamsOf(lc *LeasedConn) *InitialParams {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	known := lc.pool.initialParams[lc.Key]
-	if known == nil || known.gen != lc.gen {
+	if known == nil || known.gen != lc.gen || known.reloads < lc.reloads {
 		known = lc.pool.noteParams(lc.BackendConn)
 	}
 	// The server has accepted the login of lc, and the cached entry is at least as recent as that login.
@@ -38,7 +39,8 @@ func (p *Pool) ParamsOf(lc *LeasedConn) *InitialParams {
 }
 
 // KnownParams returns the cached parameters that the server would report at a login for r, without logging
-// in. It returns false if there are none, or if they were not confirmed within the duration Settings.Trust.
+// in. It returns false if there are none, or if they were not confirmed within the duration Settings.Trust
+// and since the server's last reload.
 // The caller must then acquire a connection and call ParamsOf.
 func (p *Pool) KnownParams(b cluster.Backend, r *Request) (known *InitialParams, ok bool) {
 	p.mu.Lock()
@@ -48,7 +50,7 @@ func (p *Pool) KnownParams(b cluster.Backend, r *Request) (known *InitialParams,
 		return nil, false
 	}
 	known = bp.initialParams[r.Key]
-	if known == nil || known.gen != bp.gen || time.Since(known.checked) > p.mu.cfg.Trust {
+	if known == nil || known.gen != bp.gen || known.reloads != bp.reloads.Load() || time.Since(known.checked) > p.mu.cfg.Trust {
 		return nil, false
 	}
 	// Another route may log in as the same role with another password, so its success proves nothing for r.
@@ -58,22 +60,46 @@ func (p *Pool) KnownParams(b cluster.Backend, r *Request) (known *InitialParams,
 	return known, true
 }
 
+// NoteConfig records the version of a backend's configuration, which changes with each reload. After a change, no client
+// logs in with parameters that the server reported before it.
+func (p *Pool) NoteConfig(backend, version string) {
+	p.locked(func() []*BackendConn {
+		out := p.reconcile()
+		if bp := p.mu.byName[backend]; bp != nil && bp.config != version {
+			bp.config = version
+			bp.reloads.Add(1)
+		}
+		return out
+	})
+}
+
+// confirmParams reports whether a new login would still get the parameters of c, which was idle. A server process applies a
+// reload only with its next command, and sessions may have set their own values, so the test is a reset.
+func (bp *backendPool) confirmParams(c *BackendConn) bool {
+	reloads := bp.reloads.Load()
+	if c.reloads == reloads {
+		return true
+	}
+	c.reloads = reloads
+	return reset(c, pgwire.TxIdle) == nil && c.SetDeadline(time.Time{}) == nil
+}
+
 // learnDefaults handles parameters that the server reported as changed although no session set them. Such a
 // change comes from the server's configuration, so new logins would receive the new values too. It therefore
 // stores them in c.Params and in the cache of login parameters.
 func (p *Pool) learnDefaults(bp *backendPool, c *BackendConn) {
 	var now []pgwire.Parameter
-	for name, value := range c.changedParams {
-		i := slices.IndexFunc(c.Params, func(p pgwire.Parameter) bool { return p.Name == name })
-		if i < 0 || !c.State.HasDefault(name) {
-			continue
+	c.changedParams = slices.DeleteFunc(c.changedParams, func(changed pgwire.Parameter) bool {
+		i := slices.IndexFunc(c.Params, func(p pgwire.Parameter) bool { return p.Name == changed.Name })
+		if i < 0 || !c.State.HasDefault(changed.Name) {
+			return false
 		}
 		if now == nil {
 			now = slices.Clone(c.Params)
 		}
-		now[i].Value = value
-		delete(c.changedParams, name)
-	}
+		now[i] = changed
+		return true
+	})
 	if now == nil {
 		return
 	}
@@ -85,18 +111,22 @@ func (p *Pool) learnDefaults(bp *backendPool, c *BackendConn) {
 }
 
 // noteParams caches the parameters and notices of c under its key. If they equal the cached ones, c is
-// changed to share the cached slices.
+// changed to share the cached slices. An entry from after a reload that c may have missed is kept.
 func (bp *backendPool) noteParams(c *BackendConn) *InitialParams {
 	now := time.Now()
-	if old := bp.initialParams[c.Key]; old != nil && slices.Equal(old.Params, c.Params) && string(old.Notices) == string(c.Notices) {
+	old := bp.initialParams[c.Key]
+	if old != nil && old.gen == c.gen && old.reloads > c.reloads {
+		return old
+	}
+	if old != nil && slices.Equal(old.Params, c.Params) && string(old.Notices) == string(c.Notices) {
 		c.Params, c.Notices = old.Params, old.Notices
-		old.gen, old.checked = c.gen, now
+		old.gen, old.reloads, old.checked = c.gen, c.reloads, now
 		return old
 	}
 	if len(bp.initialParams) >= maxInitialParams {
 		clear(bp.initialParams)
 	}
-	params := &InitialParams{Params: c.Params, Notices: c.Notices, gen: c.gen, checked: now}
+	params := &InitialParams{Params: c.Params, Notices: c.Notices, gen: c.gen, reloads: c.reloads, checked: now}
 	bp.initialParams[c.Key] = params
 	return params
 }

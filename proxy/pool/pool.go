@@ -125,6 +125,9 @@ type backendPool struct {
 	// initialParams caches the parameters that the server reported at login, by connection key. An entry from
 	// an earlier generation of this pool is stale.
 	initialParams map[Key]*InitialParams
+	// config is the last argument of NoteConfig, and reloads counts its changes. reloads may be read without the lock.
+	config  string
+	reloads atomic.Uint64
 
 	lastLogin time.Time // when a login last succeeded
 
@@ -226,6 +229,9 @@ func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, erro
 			// guessing which.
 			unusable = c
 			p.deps.RequestProbe(c.Backend)
+			continue
+		case w.starting && !g.pool.confirmParams(c):
+			unusable = c
 			continue
 		}
 		if lc := p.checkOutIfCurrent(g.pool, c, fresh); lc != nil {
@@ -339,6 +345,7 @@ func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(g.genCtx, func() { cancel(context.Cause(g.genCtx)) })()
+	reloads := g.pool.reloads.Load()
 	c, err = p.deps.Connect(ctx, g.backend, g.term, r)
 	if err != nil {
 		if cause := context.Cause(ctx); cause != nil {
@@ -362,7 +369,7 @@ func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c 
 		return nil, again, err
 	}
 	c.ID = p.lastID.Add(1)
-	c.gen, c.Term = g.gen, g.term
+	c.gen, c.Term, c.reloads = g.gen, g.term, reloads
 	c.Created, c.jitter = time.Now(), rand.Float64()/10
 	c.sock, _ = c.Conn.(Socket)
 	p.locked(func() []*BackendConn {

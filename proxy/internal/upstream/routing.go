@@ -133,8 +133,8 @@ func (c *Cluster) reportBlockedStandbys(reported map[string]time.Time) {
 	}
 }
 
-// reportProbes tells the pool which server the latest probe of each backend has reached, and how many connection
-// slots that server has, in total and free. probed holds the time of each backend's last reported probe, so that
+// reportProbes tells the pool which server the latest probe of each backend has reached, which configuration it has
+// loaded, and how many connection slots it has, in total and free. probed holds the time of each backend's last reported probe, so that
 // none is reported twice.
 func (c *Cluster) reportProbes(probed map[string]time.Time) {
 	for name, o := range c.Observations() {
@@ -143,6 +143,7 @@ func (c *Cluster) reportProbes(probed map[string]time.Time) {
 			if server := serverOf(&o); server != 0 && mayMove(c.State().Backend(name)) {
 				c.Pools.NoteServer(name, server)
 			}
+			c.Pools.NoteConfig(name, o.ConfigVersion)
 			c.Pools.KeepRoom(name, o.Slots, o.FreeSlots)
 		}
 	}
