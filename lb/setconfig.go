@@ -11,7 +11,7 @@ type ConfigChange struct {
 
 // SetConfig returns the changes made by the calls of set_config in sql, in order. sql must be a single SELECT
 // that consists only of such calls, each with a plain string as its first argument and true or false as its
-// third. Otherwise ok is false, and the statement may change anything.
+// third, or have the form that pg_dump uses. Otherwise ok is false, and the statement may change anything.
 //
 // Call SetConfig for every query string whose verdict has EffectSetConfig, because query strings that share a
 // verdict can change different settings.
@@ -41,6 +41,9 @@ func (s statement) setConfig(valued bool) (changes []ConfigChange, ok bool) {
 	if !s.at(0).is("select") {
 		return nil, false
 	}
+	if change, ok := s.setConfigIfKnown(valued); ok {
+		return []ConfigChange{change}, true
+	}
 	for i := 1; ; i++ {
 		if s.at(i).ident() && s[i].text == "pg_catalog" && s.at(i+1).self('.') {
 			i += 2
@@ -69,6 +72,18 @@ func (s statement) setConfig(valued bool) (changes []ConfigChange, ok bool) {
 			return nil, false
 		}
 	}
+}
+
+// setConfigIfKnown parses the statement with which pg_dump changes a setting that older servers lack:
+//
+//	SELECT set_config(name, 'value', false) FROM pg_settings WHERE name = 'setting'
+func (s statement) setConfigIfKnown(valued bool) (ConfigChange, bool) {
+	end := len(s) - 7 // the closing parenthesis
+	if end < 5 || !s[1].is("set_config") || !s[2].self('(') || s[2].match != end || !s[3].is("name") ||
+		!s.words(end+1, "from", "pg_settings", "where", "name") || !s[end+5].self('=') {
+		return ConfigChange{}, false
+	}
+	return configChange(append(statement{s[end+6]}, s[4:end]...), valued)
 }
 
 // configChange parses the arguments of one call of set_config.

@@ -27,7 +27,7 @@ import (
 // machine holds the connection in the slot core.Primary.
 //
 // The session moves to another server when its standby stops serving reads, or when it is on the primary and
-// a standby becomes available.
+// a standby becomes available. It also moves to import a snapshot (session_snapshots.go).
 
 // ReadAddress is a virtual IP whose sessions are read-only.
 type ReadAddress struct {
@@ -90,6 +90,10 @@ func (s *clientSession) readOnlyServer() *cluster.Backend {
 	r, cfg := u.cluster.Routing.Load(), u.server.cfg.Load()
 	if r == nil {
 		return nil
+	}
+	if b := s.importServer(s.mu.core.SnapshotServer()); b != nil {
+		e.readBackend = b.Name
+		return b
 	}
 	standbys := s.readOnlyStandbys(r)
 	fit := func(name string) bool {
@@ -197,7 +201,8 @@ func (s *clientSession) recheckReadOnlyServer(state *cluster.State) {
 		blocked = (primary || promoted) && state.PrimaryBlocked()
 		machine.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.serverConn.Backend)
 		fallsBack := primary && !blocked && len(standbys) == 0 && !s.upstream.server.cfg.Load().standbysOnly(s.client)
-		if stays := hasStandby(standbys, sv.serverConn.Backend) || fallsBack; !stays {
+		imports := !blocked && machine.SnapshotServer() == sv.serverConn.Backend
+		if stays := hasStandby(standbys, sv.serverConn.Backend) || fallsBack || imports; !stays {
 			machine.SetDraining(true)
 		}
 		if promoted && (machine.KeepsIdle() || machine.OnPrimary()) {

@@ -54,6 +54,7 @@ func (s *clientSession) applyRequests() (placed core.Slot) {
 	} else if s.mu.sampleWait.since != 0 {
 		s.endSampleWait()
 	}
+	s.forgetExports()
 	s.limitLinger(want.Linger)
 	if want.Presumes {
 		s.limitPresuming()

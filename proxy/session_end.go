@@ -96,6 +96,7 @@ func (s *clientSession) endCause() error {
 // registry.
 func (s *clientSession) unregister() {
 	s.env.commit.End()
+	s.forgetExports()
 	s.upstream.server.cancels.Unregister(s.cancelKey)
 	s.env.database.Listen(s, s.client.Account.Database, nil, "", false)
 	s.env.database.Catalog.Leave()

@@ -51,8 +51,9 @@ type sessionEnv struct {
 
 	prepare prepareState
 
-	catalogWait *readOnlyWait // nil unless a read-only session is waiting for a catalog reload
-	vacancy     *vacancy      // nil unless the batch needs a database for itself
+	catalogWait *readOnlyWait     // nil unless a read-only session is waiting for a catalog reload
+	exports     *upstream.Exports // nil unless the open transaction has exported a snapshot
+	vacancy     *vacancy          // nil unless the batch needs a database for itself
 
 	userWrite           *consistency.LastWrite // record of the user's last write; nil until the session writes
 	loginRound          uint64                 // see startWithoutPrimary

@@ -47,6 +47,9 @@ type batch struct {
 	readsOnPrimary     bool  // the batch goes to the primary even if it only reads
 	connectFailures    uint8 // failed attempts to acquire a standby connection
 	refreshesStandby   bool  // the batch waits under rule 3 of server_params.go
+	// imports is true if the batch imports a snapshot of the server rareState.snapshotOn (snapshots.go). followsSnapshot is
+	// true once the session has left the other servers.
+	imports, followsSnapshot bool
 
 	// failure, if not nil, is the ErrorResponse that the client receives instead of a result, because its
 	// transaction cannot continue.

@@ -49,7 +49,8 @@ func (t *clientTx) endRead(failed bool) {
 	}
 }
 
-// deferBegin is called when an unopened transaction needs a server, and when a transaction on a standby is parked.
+// deferBegin is called when an unopened transaction needs a server, when a transaction on a standby is parked, and when
+// a transaction leaves its server to import a snapshot.
 func (t *clientTx) deferBegin() { *t = txDeferred }
 
 // beginOnStandby is called when BEGIN is sent to a standby.

@@ -235,6 +235,7 @@ type rareState struct {
 	listens       listenState
 	shutdownCheck shutdownCheck
 	signal        *signalCall // the call that is being sent, or nil
+	snapshotOn    string      // see batch.imports
 }
 
 // noRareState is the empty rareState that sessions share. It must not be modified.

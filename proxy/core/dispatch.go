@@ -42,6 +42,9 @@ func (c *Core) routeQueued(base []byte) sendStep {
 		if c.exchange.hasUnopenedTx() && c.continueUnopened(base) {
 			return sendNothing
 		}
+		if c.input.batch.imports && !c.followSnapshot() {
+			return sendLater
+		}
 		if c.input.batch.hasSetter {
 			c.router.restrictSetter()
 		}

@@ -72,9 +72,9 @@
 //	           lose          endLostInBatch               endLost
 //	any state ------> txLost --------------> txLostEnded ---------> txByPrimary
 //
-// deferBegin also leads from the other two unopened states, endUnopened from txUnopenedFailed, endStandbyPart from
-// txMoving, and endLost from txLost. A transaction whose BEGIN is still unanswered does not move: it begins again on the
-// primary, after endStandbyPart.
+// deferBegin also leads from txByPrimary before an import of a snapshot, and from the other two unopened states. endUnopened
+// also leads from txUnopenedFailed, endStandbyPart from txMoving, and endLost from txLost. A transaction whose BEGIN is still
+// unanswered does not move: it begins again on the primary, after endStandbyPart.
 //
 // Two facts are not part of this value:
 //
@@ -101,7 +101,8 @@
 //     (read_position.go), which commits must be visible on the primary (monotonic_read.go), and whether a
 //     transaction stays on its standby (standby_tx.go, until_write.go) or needs no server (unopened_tx.go).
 //     A transaction can take its settings along (setters.go), and may read them on a standby (custom_settings.go).
-//     A transaction that moves keeps its transaction_timeout (tx_timeout.go).
+//     A transaction that moves keeps its transaction_timeout (tx_timeout.go). One that imports a snapshot moves to the
+//     server that has it (snapshots.go).
 //   - exchange tracks the messages in flight. It sends them (send.go), interprets the responses
 //     (responses.go) and handles the loss of a server (lost_statements.go). After a loss, a statement either
 //     runs again (replay.go) or fails, which may leave the client in a failed transaction (lost_tx.go).

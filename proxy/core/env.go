@@ -76,6 +76,14 @@ type Balancer interface {
 	SharesReadOnlyDefault(standby string, on bool) bool
 	// AvoidStandby keeps Choose from returning the standby to this session for a short time.
 	AvoidStandby(standby string)
+	// NoteExport records that the session's open transaction has exported a snapshot on the named server. It returns false
+	// if another server has a snapshot with that identifier.
+	NoteExport(id, backend string) bool
+	// SnapshotServer returns the server of a snapshot that a session has exported. It returns "" if the snapshot is unknown
+	// or the session may not use that server now, and for the primary unless the session is read-only.
+	SnapshotServer(id string) string
+	// BackendIndex returns the position of a server in the list of backends.
+	BackendIndex(backend string) int
 	// PrimaryAbsent reports whether the proxy has no primary.
 	PrimaryAbsent() bool
 	// Readers returns the standbys that take the session's reads. Without a primary to fall back on, a read may use any

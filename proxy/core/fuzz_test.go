@@ -37,6 +37,8 @@ func FuzzCore(f *testing.F) {
 	})
 }
 
+const importSQL = "SET TRANSACTION SNAPSHOT '00000003-0000001B-1'"
+
 // TestFeeds runs the checks of FuzzCore on random sequences of well-formed messages.
 func TestFeeds(t *testing.T) {
 	fromClient := []string{
@@ -44,7 +46,11 @@ func TestFeeds(t *testing.T) {
 		"Q BEGIN", "P - BEGIN", "d data", "d more", "d", "c", "f",
 	}
 	fromServer := []string{"1", "2", "T", "D row", "D", "D longer row", "d data", "d", "G", "H", "C SELECT 1", "Z I", "Z T", "Z E", "E 0A000", "E 57014", "c"}
-	for seed := range uint64(4000) {
+	for seed := range uint64(5000) {
+		if seed == 4000 { // the remaining sessions import snapshots and see reloads
+			fromClient = []string{"Q BEGIN", "Q BEGIN READ ONLY", "Q SET LOCAL a.b = 1", "Q " + importSQL, "P - " + importSQL, "B - -", "E -", "S", "Q SELECT 1 FROM t", "Q COMMIT"}
+			fromServer = []string{"1", "2", "C BEGIN", "C SET", "S TimeZone CET", "Z I", "Z T", "Z T", "Z E", "E 22023"}
+		}
 		r := rand.New(rand.NewPCG(seed, 2))
 		stream := func(words []string, encode func(testing.TB, string) []byte) (b []byte) {
 			for range r.IntN(30) {
@@ -74,7 +80,7 @@ func compareFeeds(t *testing.T, pooled bool, client, primary, standby, order []b
 	for i := range fed {
 		fed[i] = &feed{play: newPlay(t), client: client, server: [...][]byte{Primary: primary, Standby: standby}}
 		fed[i].env.choose, fed[i].env.untilWrite = "h2", true
-		fed[i].env.readsAlone = true
+		fed[i].env.readsAlone, fed[i].env.snapshotOn = true, "h3"
 		fed[i].env.absent, fed[i].env.snapshots, fed[i].env.signals = len(primary)%4 == 3, len(standby)%2 == 0, true
 		if pooled {
 			fed[i].core.Begin(Start{Statements: NewStatements(), MaxStatements: 2})

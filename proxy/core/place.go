@@ -20,6 +20,7 @@ type routeFacts struct {
 	moved    bool // a transaction is moving to the primary
 
 	standbyFits bool // the standby can run the messages and has replayed enough WAL
+	imports     bool // the messages import a snapshot of the standby (snapshots.go)
 
 	// The remaining fields describe a transaction on the standby.
 	standbyTx    bool // a transaction is open on the standby
@@ -59,6 +60,8 @@ const (
 // nothing is sent to a server while responses from the other are pending.
 func place(f routeFacts) placement {
 	switch {
+	case f.imports:
+		return placeOnStandby
 	case f.busy == Primary && (f.copying || f.unsynced):
 		return placeOnPrimaryNow
 	case f.busy == Primary:
@@ -114,7 +117,7 @@ func place(f routeFacts) placement {
 func (pl *router) routeFacts() routeFacts {
 	b, r, p, s := &pl.input.batch, pl.exchange.standbyTx(), pl.exchange.conn(Primary), pl.exchange.conn(Standby)
 	f := routeFacts{
-		kind: b.kind, busy: pl.exchange.busy(),
+		kind: b.kind, busy: pl.exchange.busy(), imports: b.imports && !pl.exchange.refusesWrites(),
 		needsPrimary: b.kind == batchWrites || pl.settings.pinned(pinReads) || b.hint == lb.ToPrimary || b.readsOnPrimary,
 		attached:     p.attached(), tx: p.tx, copying: p.input == inputCopy, unsynced: p.unsynced, moved: pl.exchange.txMoving(),
 		standbyTx: pl.exchange.inStandbyTx(), deferred: pl.exchange.defersBegin(), answered: r.answered, timeReported: r.usesTime,

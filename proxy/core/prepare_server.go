@@ -145,6 +145,7 @@ func (c *Core) restoreTx() sendStep {
 	case !b.begun():
 		c.exchange.keepWarnings()
 		c.exchange.beginReadOnly()
+		c.exchange.skipSnapshots()
 		if b.endsLostTx && c.exchange.conn(Primary).tx == pgwire.TxIdle {
 			c.exchange.reenactLostTx()
 			return sendLater

@@ -395,11 +395,14 @@ func (c *Core) resumeReplay() {
 func (x *exchange) recordOnStandby(m *message, b []byte) {
 	x.replay.slot = Standby
 	x.replay.record(m, b)
-	if r, begins := &x.txOnStandby, m.beginsStandbyTx(); begins || x.inStandbyTx() {
+	imports := x.input.batch.imports
+	if r, begins := &x.txOnStandby, m.beginsStandbyTx() || imports; begins || x.inStandbyTx() {
 		if begins {
 			x.tx.beginOnStandby()
 		}
-		r.note(m)
+		if r.note(m); imports { // the transaction cannot move
+			r.snapshot, r.answered, r.mayWrite = true, true, false
+		}
 		r.answered = r.answered || x.replay.incomplete
 	}
 }

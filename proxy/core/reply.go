@@ -137,6 +137,9 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 			}
 			c.exchange.handleInternalRow(slot, e.purpose, body)
 		}
+		if e != nil && !internal && !c.noteExports(s, e.verdict, body) {
+			return false
+		}
 		if e != nil && e.signal != nil && e.signal.deliver != nil {
 			e.signal.deliver()
 		}

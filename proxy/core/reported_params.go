@@ -17,10 +17,10 @@ type reportedParams struct {
 	// name, if not nil, is this client's application_name. It overrides the entry in params, which belongs to
 	// the client that opened the server connection.
 	name *pgwire.Parameter
-	// defaults identifies, for each slot, the list of server defaults (Attachment.Defaults) that was last
+	// defaults identifies the list of the primary's defaults (Attachment.Defaults) that was last
 	// compared with the client's values, by the address of its first element. It lets the core skip a list
 	// that it has already seen.
-	defaults [numSlots]*pgwire.Parameter
+	defaults *pgwire.Parameter
 	// agrees is true for a slot if neither side has changed since reportCurrent compared its connection with the client.
 	agrees [numSlots]bool
 }
@@ -63,19 +63,20 @@ func (own *settings) hasNewDefault(name string, value []byte) bool {
 // values before it receives rows that use them. It acts only on the parameters that isOutdated selects.
 func (own *settings) reportDefaults(slot Slot, defaults []pgwire.Parameter) (messages []byte) {
 	r := &own.reported
-	if len(defaults) == 0 || r.defaults[slot] == &defaults[0] || len(own.reportedBefore) > 0 || len(own.uncommitted) > 0 {
+	if len(defaults) == 0 || r.defaults == &defaults[0] || len(own.reportedBefore) > 0 || len(own.uncommitted) > 0 {
 		return nil
 	}
 	for i, p := range defaults {
 		if i < len(r.params) && r.params[i] == p || !own.isOutdated(slot, p) || !own.noteReported([]byte(p.Name), p.Value) {
 			continue
 		}
-		r.defaults = [numSlots]*pgwire.Parameter{} // the other server may have different defaults
 		own.env.ParameterStatus(None, []byte(p.Name), []byte(p.Value), true)
 		messages = pgwire.AppendParameterStatus(messages, p.Name, p.Value)
 	}
-	own.commitReported()
-	if r.defaults[slot] = &defaults[0]; own.resetParams != nil && own.pooled && slot == Primary && len(own.login) == 0 {
+	if own.commitReported(); slot != Primary {
+		return messages
+	}
+	if r.defaults = &defaults[0]; own.resetParams != nil && own.pooled && len(own.login) == 0 {
 		own.resetParams = defaults
 	}
 	return messages

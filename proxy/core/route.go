@@ -91,7 +91,7 @@ func (pl *router) addToBatch(m *message) {
 	}
 	opensTx := b.setterFits() && pl.exchange.hasUnopenedTx()
 	// The core can answer commands such as RESET only if it has their whole batch.
-	forPrimary := b.kind == batchWrites && b.needsData && !pl.exchange.inStandbyTx() && !opensTx && !m.mayBeCommand()
+	forPrimary := b.kind == batchWrites && b.needsData && !pl.exchange.inStandbyTx() && !opensTx && !m.mayBeCommand() && !b.imports
 	if forPrimary || b.large || m.endsBatch() || m.typ == pgwire.Flush {
 		b.state = max(b.state, batchRoutable)
 	}
@@ -113,7 +113,7 @@ func (pl *router) clearRequest() {
 // again, so a new standby must have caught up like the first.
 func (c *Core) RedirectRead(choose func(hint lb.Target) (name string, ok bool)) bool {
 	b := &c.input.batch
-	if c.router.requestedSlot() != Standby || b.slot != Standby || b.begun() {
+	if c.router.requestedSlot() != Standby || b.slot != Standby || b.begun() || b.imports {
 		return false
 	}
 	name, ok := choose(b.hint)

@@ -57,7 +57,8 @@ type fakeEnv struct {
 	counts      bool // CountRead is an event
 	signals     bool // every process ID in a signal belongs to a session
 
-	readOnlyStandby bool // only the standby has default_transaction_read_only
+	readOnlyStandby bool   // only the standby has default_transaction_read_only
+	snapshotOn      string // the server that has every snapshot
 
 	untilWrite    bool
 	readsAlone    bool // DefaultsToReadCommitted
@@ -89,6 +90,8 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 	switch key {
 	case "read-only-standby":
 		e.readOnlyStandby = value == "on"
+	case "snapshot-on":
+		e.snapshotOn = value
 	case "until-write":
 		e.untilWrite = true
 	case "reads-alone":
@@ -234,6 +237,14 @@ func (e *fakeEnv) EmptyByDefault(string, string) bool { return e.emptyCustom }
 
 func (e *fakeEnv) SharesReadOnlyDefault(string, bool) bool { return !e.readOnlyStandby }
 func (e *fakeEnv) AvoidStandby(standby string)             { e.event("avoids %s", standby) }
+
+func (e *fakeEnv) SnapshotServer(string) string  { return e.snapshotOn }
+func (*fakeEnv) BackendIndex(backend string) int { return int(backend[1] - '1') }
+
+func (e *fakeEnv) NoteExport(id, backend string) bool {
+	e.event("%s has exported %s", backend, id)
+	return e.snapshotOn == "" || e.snapshotOn == backend
+}
 
 func (e *fakeEnv) PrimaryAbsent() bool      { return e.absent }
 func (e *fakeEnv) BalancesSnapshots() bool  { return !e.snapshots || e.absent }

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"testing"
@@ -151,7 +152,7 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 	case "attach":
 		s := slot[d.CmdArgs[0].Key]
 		want := p.core.Requests().Conn
-		backend := want.Standby
+		backend := cmp.Or(want.Standby, p.core.SnapshotServer())
 		if backend == "" {
 			backend = "h1"
 		}

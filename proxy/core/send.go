@@ -52,6 +52,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	switch m.typ {
 	case pgwire.Query, pgwire.Execute, pgwire.FunctionCall:
 		command := x.statements.commandOf(m)
+		s.notePrelude(m, b)
 		s.openOutcome.add(command)
 		x.settings.notePinsBeforeTx(command, m.verdict)
 	}

@@ -98,7 +98,10 @@ type server struct {
 	// openOutcome is the effect on the transaction of the batch that has been sent only in part.
 	openOutcome txOutcome
 	txState     txState // transaction state, updated by command tags between ReadyForQuery messages
-	rollingBack bool    // an internal ROLLBACK is in flight; the transaction counts as ended
+	// prelude holds the statements of the open transaction, each followed by a zero byte, while it can still import a
+	// snapshot (snapshots.go). Otherwise it is empty.
+	prelude     []byte
+	rollingBack bool // an internal ROLLBACK is in flight; the transaction counts as ended
 }
 
 // ConnState is the core's record of a pooled connection. It is passed from one session to the next.
@@ -237,7 +240,7 @@ func (s *server) beginUse(slot Slot, a Attachment, out *Output) {
 		names: s.names, shared: s.shared, uses: s.uses, settings: s.settings, custom: s.custom, sendsWarnings: s.sendsWarnings, hidesWarnings: s.hidesWarnings,
 		residue: s.residue, inherited: s.inherited, proof: s.proof, proven: s.proven, path: s.path, inheritsTypes: s.path != "",
 		plans:     cachedPlans{made: s.plans.made, inherited: s.plans.made, parseKey: s.plans.parseKey},
-		responses: s.responses[:0], writes: s.writes[:0], hasCheck: s.hasCheck, params: serverParams{changed: s.params.changed[:0]},
+		responses: s.responses[:0], writes: s.writes[:0], hasCheck: s.hasCheck, params: serverParams{changed: s.params.changed[:0]}, prelude: s.prelude[:0],
 	}
 	if s.run == 0 {
 		s.run = a.ID | unknownRun

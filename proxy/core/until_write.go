@@ -122,15 +122,17 @@ func unmovable(queued []message) routing.Reason {
 	return routing.None
 }
 
-// sendDeferredBegin sends the standby the BEGIN that the core has answered, if there is one.
+// sendDeferredBegin sends the standby the BEGIN that the core has answered or the prelude of an import, if there is one.
 func (x *exchange) sendDeferredBegin() {
 	if !x.defersBegin() {
 		return
 	}
 	x.tx.beginOnStandby()
-	s, m := x.server[Standby], x.replay.messages[0]
+	s := x.server[Standby]
 	pending := s.pending()
-	x.send(Standby, &m, m.bytes(x.replay.buf), -1, true)
+	for _, m := range x.replay.answered() {
+		x.send(Standby, &m, m.bytes(x.replay.buf), -1, true)
+	}
 	s.markResuming(pending)
 }
 

@@ -16,9 +16,10 @@ import (
 
 // Database is what the sessions of one database share. It is safe for concurrent use.
 type Database struct {
-	Name    string // name on the servers
-	Catalog *catalog.Entry
-	Stats   *stats.Database
+	Name      string // name on the servers
+	Catalog   *catalog.Entry
+	Stats     *stats.Database
+	Snapshots Snapshots
 
 	cluster  *Cluster
 	nameHash uint32
