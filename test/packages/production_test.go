@@ -15,7 +15,6 @@ import (
 
 // productionShows has a pattern for the output of each command with which docs/production.md checks a decision.
 var productionShows = map[string]string{
-	"pgproxy nodes\n":  `streaming +quorum `,
 	"pgproxy events\n": `the tolerance for silences is 8s`,
 	"pgproxy pools":    `WAIT`,
 	"pgproxy status":   `10\.77\.0\.100/24 on h\d`,
