@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	docs "github.com/pgproxy/pgproxy/test/document"
 )
 
 // threeCommands returns the commands of the README's section Install.
@@ -55,9 +56,15 @@ func TestThreeCommands(t *testing.T) {
 	c.all(func(_ string, m *machine) { m.put(deb); m.run(install) })
 	h1.refusesNextToPatroni(initialize + " --yes")
 	h1.run("systemctl disable patroni@15-main")
-	joins := printedJoins(t, h1.run(initialize+" --yes"), 2)
+	printed := h1.run(initialize + " --yes")
+	joins := printedJoins(t, printed, 2)
 	c.hosts["h2"].refusesNextToPatroni("sudo " + joins[0] + " --yes")
-	c.hosts["h2"].run("sudo " + joins[0] + " --yes --ignore-managers")
+	printed += c.hosts["h2"].run("sudo " + joins[0] + " --yes --ignore-managers")
+	for _, sample := range docs.Samples(section(t, "installation.md", "Three hosts", "```text")) {
+		if !docs.Shows(printed, sample) {
+			t.Errorf("init and join print\n%s\nwant the manual's sample\n%s", printed, sample)
+		}
+	}
 	c.hosts["h3"].run("sudo " + joins[1] + " --yes")
 	h1.awaitHealthy("h1")
 	t.Logf("the three hosts were set up in %v", time.Since(start).Round(time.Second))
