@@ -153,8 +153,8 @@ func loadCases() []benchCase {
 	add(pageCase, pgbench{args: "-c 16 -f page.sql -M extended"}, nil)
 	add(simplePageCase, pgbench{args: "-c 16 -f page.sql -M simple"}, nil)
 	// Servers with a limit need time to start the processes of 60 clients.
-	joins := pgbench{args: "-c 60 -f join.sql -M extended", longer: time.Second}
-	mixed := pgbench{args: "-c 60 -f join.sql@95 -f insert.sql@5 -M extended", longer: time.Second}
+	joins := pgbench{args: "-c 60 -f join.sql -M extended", longer: 3 * time.Second}
+	mixed := pgbench{args: "-c 60 -f join.sql@95 -f insert.sql@5 -M extended", longer: 3 * time.Second}
 	series := pgbench{args: "-c 1 -S -M extended"}
 	all = append(all,
 		benchCase{scalingCase, readsUnit, nil, withStandbyShare(joins.run), []setup{countStatements, limitServers}},

@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/timing"
 	"github.com/pgproxy/pgproxy/internal/hook"
+	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -188,6 +189,9 @@ func (d *decoder) mapping(n ast.Node, path string, v reflect.Value) {
 		}
 		seen[key] = p
 		d.file.positions[keyPath] = p
+		if balance, ok := reflect.TypeAssert[*lb.Config](v.Addr()); ok && key == "consistency" {
+			balance.ConsistencySet = true
+		}
 		if keyPath == "clusters" { // decode it last, because the other sections are its defaults
 			defer d.value(entry.Value, keyPath, v.Field(index))
 			continue

@@ -409,6 +409,7 @@ func TestGoodFiles(t *testing.T) {
 				RepeatableRead:   lb.RepeatableReadBalanced,
 				Mode:             lb.ModeSession,
 				Consistency:      lb.ConsistencyEventual,
+				ConsistencySet:   true,
 				MaxLag:           0,
 				Transactions:     lb.TransactionsUntilWrite,
 				ReadFunctions:    []string{"now_utc"},
@@ -462,6 +463,7 @@ func TestGoodFiles(t *testing.T) {
 			want: func(c *Config) {
 				c.Name = "h1"
 				c.Listen.UnixSocketDir = "/run/pgproxy"
+				c.Balance.Consistency, c.Balance.ConsistencySet = lb.ConsistencyUser, true
 				c.Backends = []proxy.BackendConfig{
 					{Name: "h1", Address: "10.77.0.11:5432", Weight: 1, Agent: "h1"},
 					{Name: "h2", Address: "10.77.0.12:5432", Weight: 1, Agent: "h2"},

@@ -290,13 +290,14 @@ balance:
   mode: statement
   # Which writes a read on a standby must see.
   # - `cluster`: All commits, including those made through other pgproxies or directly on the
-  #   primary. Each read on a standby first waits for the primary's WAL position.
+  #   primary. Each read on a standby first waits for the primary's WAL position, so reads wait
+  #   while there is no primary. In a Patroni standby cluster, the default is `user`.
   # - `user`: All writes made through this member, on any connection. A session never sees older
   #   data than it has already seen.
   # - `session`: All writes by the same session.
   # - `eventual`: Only those that the standby has already replayed.
   # - `primary`: All writes, because reads go to the primary.
-  consistency: user
+  consistency: cluster
   # A standby whose replication lag exceeds this time gets no reads. Range: 0 to 720h; 0 means no
   # limit.
   max_lag: 10s

@@ -30,6 +30,7 @@ func TestReferenceEqualsDefault(t *testing.T) {
 	}
 	want := Default()
 	want.Backends = []proxy.BackendConfig{{Name: "h1", Address: "127.0.0.1:5432", Weight: 1}}
+	want.Balance.ConsistencySet = true
 	if !reflect.DeepEqual(f.Config, want) {
 		t.Errorf("got\n%+v\nwant\n%+v", f.Config, want)
 	}
@@ -74,6 +75,7 @@ func TestReferenceIsComplete(t *testing.T) {
 		{Name: "h2", Address: "10.77.0.12:5432", Weight: 1, Agent: "h2", Storage: "drbd"},
 		{Name: "h4", Address: "10.77.0.14:5432", Weight: 1, Agent: "h4", Storage: "drbd", ReplicationAddress: "10.78.0.14:5432"},
 	}
+	want.Balance.ConsistencySet = true
 	want.Balance.Redirects = []lb.Redirect{{User: "report_.*", To: "standby"}}
 	want.Pool.Prepare = &[]pool.PrepareRule{{Database: "shop", Except: []string{"FROM events"}}}
 	want.Limits = []proxy.LimitConfig{{}}

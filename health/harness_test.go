@@ -180,7 +180,7 @@ func primaryRows() [][][]byte {
 	for range outputSettings {
 		facts = append(facts, []byte("x"))
 	}
-	facts = append(facts, []byte("1700000000000000"), nil, nil, []byte("97"), []byte("95"), []byte("archive 0/3000000 t"), []byte("read committed"), []byte("1"), []byte("off"), nil, nil, nil, nil)
+	facts = append(facts, []byte("1700000000000000"), nil, nil, []byte("97"), []byte("95"), []byte("archive 0/3000000 t"), []byte("read committed"), []byte("1"), []byte("off"), nil, nil, nil)
 	return [][][]byte{facts, texts("h2", "10.0.0.2", "streaming", "sync", "")}
 }
 

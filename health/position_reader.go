@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,18 +11,21 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
-	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 const (
+	// primarySample reads the primary's position. The statement takes its snapshot first, so the position covers every
+	// commit that the snapshot shows.
 	primarySample = `SELECT pg_current_wal_insert_lsn(), pg_walfile_name(pg_current_wal_insert_lsn()),
-		pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size')`
+		pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size'),
+		pg_current_snapshot(), pg_snapshot_xmax(pg_current_snapshot())`
 
 	// standbySample reads a standby's replay position, and its column order matters. The timeline is read
 	// after the position, so the position is in that timeline's history. pg_is_in_recovery comes last: if it
 	// is still true, the earlier columns were also read during recovery.
-	standbySample = `SELECT pg_last_wal_replay_lsn(), ` + standbyTimeline + `, pg_is_in_recovery()`
+	standbySample = `SELECT pg_last_wal_replay_lsn(), pg_snapshot_xmin(pg_current_snapshot()), ` + standbyTimeline + `, pg_is_in_recovery()`
 )
 
 // errReconnectBackoff means that a sample was skipped because an attempt to connect failed less than
@@ -39,6 +43,7 @@ type positionReader struct {
 	target Target
 	name   string        // same as target.Name
 	wake   chan struct{} // requests a sample; capacity 1
+	hasten notify.Signal // requests a sample without the usual pause
 
 	// generation is incremented whenever the reader's connection and published position become invalid. It is
 	// guarded by Sampler.mu.
@@ -46,6 +51,9 @@ type positionReader struct {
 	connected  atomic.Bool   // true while conn is not nil
 	probed     atomic.Uint64 // ID of the server that the prober last reached, or 0 (see moves.go)
 	skipped    atomic.Bool   // true if that server provides no WAL positions
+
+	sent         atomic.Uint64 // last round whose query was sent to this backend; 0 if that round has failed
+	hurriedUntil atomic.Int64  // end of the hurryWindow, in nanoseconds since Sampler.begin
 
 	conn           *pgconn.PgConn // nil while disconnected
 	connGeneration uint64         // value of generation when conn was opened
@@ -57,6 +65,10 @@ type positionReader struct {
 	timeline uint32
 	started  time.Time // start of the last sample
 	failed   time.Time // time of the last failed attempt to connect; zero after a success
+
+	snapshot  string        // the primary's snapshot in the last sample on conn, or ""
+	commitLSN cluster.LSN   // see primaryPosition
+	fastest   time.Duration // shortest time of a sample of the primary on conn, or 0
 }
 
 // notify wakes the reader. If the reader is busy, it takes another sample afterward, because the running
@@ -71,22 +83,39 @@ func (a *positionReader) notify() {
 // run reads the WAL position whenever the reader is woken, until ctx ends.
 func (a *positionReader) run(ctx context.Context) {
 	defer a.close()
-	again := false
-	for {
-		if !again {
-			a.waitIdle(ctx)
+	pause := time.NewTimer(0)
+	defer pause.Stop()
+	for again := false; ; again = a.readOnce(ctx) {
+		gap := minSampleGap
+		if a.urgent() {
+			gap = hurriedSampleGap
 		}
-		if !sleep.For(ctx, time.Until(a.started.Add(a.s.gap()))) {
+		pause.Reset(time.Until(a.started.Add(gap)))
+		select {
+		case <-ctx.Done():
+		case <-a.hasten:
+		case <-pause.C:
+			if !again {
+				a.waitIdle(ctx)
+			}
+		}
+		if ctx.Err() != nil {
 			return
 		}
-		select {
-		case <-a.wake:
-			// Consume a pending wake-up, which the coming sample serves. Any request that arrives later
-			// triggers another sample.
-		default:
+		// Consume the pending wake-ups, which the coming sample serves. Any request that arrives later triggers another sample.
+		for _, pending := range []chan struct{}{a.wake, a.hasten} {
+			select {
+			case <-pending:
+			default:
+			}
 		}
-		again = a.readOnce(ctx)
 	}
+}
+
+// urgent reports whether reads are waiting for this standby, and it may lack a commit of the latest round.
+func (a *positionReader) urgent() bool {
+	samples := a.s.Samples()
+	return time.Since(a.s.begin) < time.Duration(a.hurriedUntil.Load()) && !samples.HasCommits(a.name, samples.Round)
 }
 
 // readOnce takes one sample, unless none was requested recently. It returns true if the sample succeeded and
@@ -103,7 +132,14 @@ func (a *positionReader) readOnce(ctx context.Context) bool {
 	defer cancel()
 	primary, _ := a.s.primary()
 	connected := a.conn != nil
+	if a.name == primary {
+		a.s.stallsAt.CompareAndSwap(0, int64(time.Since(a.s.begin)+stalledAfter))
+	}
 	if err := a.read(ctx, a.name == primary); err != nil {
+		if a.name == primary {
+			a.sent.Store(0)
+			a.s.stallsAt.Store(-1)
+		}
 		if errors.Is(err, errReconnectBackoff) || errors.Is(err, errNotStandby) || errors.Is(ctx.Err(), context.Canceled) {
 			return false
 		}
@@ -134,20 +170,28 @@ func (a *positionReader) readPrimary(ctx context.Context) error {
 	// Assign the round number before sending the query. Sampler.Mark promises that any round with a higher
 	// number than its result queries the primary after the call to Mark.
 	round := a.s.round.Add(1)
+	a.sent.Store(round)
+	began := time.Now()
 	r, err := a.query(ctx, primarySample)
 	if err != nil {
 		return err
 	}
 	lsn, timeline := r.lsn(), r.fileTimeline(r.text())
 	lsn = trimHeader(lsn, r.uint(64), r.uint(64))
+	snapshot, xmax := r.text(), r.uint(64)
 	if r.err != nil {
 		return fmt.Errorf("sample primary: %w", r.err)
 	}
 	if a.connGeneration != a.s.generationOf(a) {
-		a.notify() // writes may already go to another server, so take the sample again on a new connection
+		a.hasten.Set() // writes may already go to another server, so take the sample again on a new connection
 		return nil
 	}
-	a.s.publishPrimary(a.name, round, timeline, lsn)
+	if snapshot != a.snapshot {
+		a.snapshot, a.commitLSN = snapshot, lsn
+	}
+	took := time.Since(began)
+	a.fastest = min(cmp.Or(a.fastest, took), took)
+	a.s.publishPrimary(a.name, round, timeline, primaryPosition{lsn: lsn, commitLSN: a.commitLSN, xmax: xmax}, took-a.fastest)
 	return nil
 }
 
@@ -156,7 +200,7 @@ func (a *positionReader) readStandby(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	lsn, timeline, recovery := r.lsn(), uint32(r.uint(32)), r.text()
+	lsn, xmin, timeline, recovery := r.lsn(), r.uint(64), uint32(r.uint(32)), r.text()
 	if r.err != nil {
 		return fmt.Errorf("sample standby: %w", r.err)
 	}
@@ -165,7 +209,7 @@ func (a *positionReader) readStandby(ctx context.Context) error {
 		return errNotStandby
 	}
 	a.timeline = max(a.timeline, timeline)
-	a.s.publishReplayed(a, a.connGeneration, cluster.Replayed{Backend: a.name, Server: a.server, Timeline: a.timeline, LSN: lsn})
+	a.s.publishReplayed(a, a.connGeneration, cluster.Replayed{Backend: a.name, Server: a.server, Timeline: a.timeline, LSN: lsn, Xmin: xmin})
 	return nil
 }
 
@@ -205,6 +249,7 @@ func (a *positionReader) open(ctx context.Context) error {
 		return err
 	}
 	a.conn, a.connGeneration, a.timeline, a.failed = conn, generation, 0, time.Time{}
+	a.snapshot, a.fastest = "", 0
 	a.connected.Store(true)
 	a.server = server
 	return nil
@@ -246,6 +291,7 @@ func (a *positionReader) waitIdle(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 		case <-a.wake:
+		case <-a.hasten:
 		}
 		return
 	}
@@ -262,6 +308,7 @@ func (a *positionReader) waitIdle(ctx context.Context) {
 	select {
 	case <-ctx.Done():
 	case <-a.wake:
+	case <-a.hasten:
 	case <-ended:
 	}
 	stop()

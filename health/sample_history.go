@@ -2,6 +2,7 @@ package health
 
 import (
 	"slices"
+	"sort"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -19,51 +20,58 @@ type sampleHistory struct {
 	all      []roundPosition
 }
 
-// roundPosition is the primary's WAL position in one sampling round.
+// roundPosition is the primary's position in one sampling round.
 type roundPosition struct {
 	round uint64
-	lsn   cluster.LSN
+	primaryPosition
+}
+
+// primaryPosition is the result of one sample of the primary.
+//
+// The primary sends only flushed WAL, and can take 15 s to flush WAL that no commit follows. A standby may therefore
+// have every commit long before it reaches lsn. Either of the other fields can prove that.
+type primaryPosition struct {
+	lsn cluster.LSN // insert position
+	// commitLSN is the insert position of the first sample that had the same snapshot. No transaction has ended since.
+	commitLSN cluster.LSN
+	// xmax is that of the sample's snapshot. Every transaction that had ended has a lower ID.
+	xmax uint64
 }
 
 // add returns r with one more round. It discards the history if the primary or the timeline has changed, or
-// if the WAL position has gone back, as it does when an operator adopts restored data.
-func (r sampleHistory) add(primary string, timeline uint32, round uint64, lsn cluster.LSN) sampleHistory {
-	if n := len(r.all); r.primary != primary || r.timeline != timeline || n > 0 && lsn < r.all[n-1].lsn {
+// if the position has gone back, as it does when an operator adopts restored data.
+func (r sampleHistory) add(primary string, timeline uint32, round uint64, at primaryPosition) sampleHistory {
+	if n := len(r.all); r.primary != primary || r.timeline != timeline || n > 0 && (at.lsn < r.all[n-1].lsn || at.xmax < r.all[n-1].xmax) {
 		r = sampleHistory{primary: primary, timeline: timeline}
 	}
-	// If no WAL was written since the last round, update that round's entry instead of adding one.
-	if n := len(r.all); n > 0 && r.all[n-1].lsn == lsn {
+	// If nothing has happened since the last round, update that round's entry instead of adding one.
+	if n := len(r.all); n > 0 && r.all[n-1].primaryPosition == at {
 		r.all[n-1].round = round
 		return r
 	}
 	if len(r.all) >= maxRounds {
 		r.all = slices.Delete(r.all, 0, maxRounds/4)
 	}
-	r.all = append(r.all, roundPosition{round, lsn})
+	r.all = append(r.all, roundPosition{round, at})
 	return r
 }
 
-// replayedBy returns the newest sampling round whose primary WAL position the standby s has replayed. The
-// result is at least s.Round, the previous result, unless the standby is on another timeline. In that case it
-// is 0.
-func (r sampleHistory) replayedBy(s cluster.Replayed) uint64 {
+// advance returns s with the newest rounds that its position has reached. They are at least those that s had, unless
+// the standby is on another timeline. In that case they are 0.
+func (r sampleHistory) advance(s cluster.Replayed) cluster.Replayed {
 	if s.Timeline != r.timeline {
-		return 0
+		s.Round, s.CommitRound = 0, 0
+		return s
 	}
-	i, found := slices.BinarySearchFunc(r.all, s.LSN, func(e roundPosition, lsn cluster.LSN) int {
-		switch {
-		case e.lsn < lsn:
-			return -1
-		case e.lsn > lsn:
-			return 1
-		}
-		return 0
-	})
-	switch {
-	case found:
-		return max(s.Round, r.all[i].round)
-	case i > 0:
-		return max(s.Round, r.all[i-1].round)
+	s.Round = max(s.Round, r.newest(func(at primaryPosition) bool { return at.lsn <= s.LSN }))
+	s.CommitRound = max(s.CommitRound, r.newest(func(at primaryPosition) bool { return at.commitLSN <= s.LSN || at.xmax <= s.Xmin }))
+	return s
+}
+
+// newest returns the last round whose position has been reached, or 0 if there is none.
+func (r sampleHistory) newest(reached func(primaryPosition) bool) uint64 {
+	if i := sort.Search(len(r.all), func(i int) bool { return !reached(r.all[i].primaryPosition) }); i > 0 {
+		return r.all[i-1].round
 	}
-	return s.Round
+	return 0
 }

@@ -12,13 +12,19 @@ import (
 )
 
 const (
-	minSampleGap     = 10 * time.Millisecond  // minimum time between the starts of two samples of a backend
+	minSampleGap     = 10 * time.Millisecond  // time between the starts of two samples of a backend, without Hurry
 	samplePollWindow = 2 * time.Second        // how long a lagging standby is polled after the last Request
 	reconnectDelay   = 500 * time.Millisecond // wait after a failed attempt to connect
 
-	// For hurryWindow after a call of Hurry, hurriedSampleGap replaces minSampleGap.
-	hurriedSampleGap = 2 * time.Millisecond
-	hurryWindow      = 30 * time.Millisecond
+	// For hurryWindow after a call of Hurry, a standby that lacks commits is polled once per hurriedSampleGap.
+	hurriedSampleGap = time.Millisecond
+	hurryWindow      = 250 * time.Millisecond
+
+	// sampleTimeouts is the time limit for a sample and its login, in units of health.timeout. If a busy primary made
+	// them fail, it would get all the reads, and stay busy.
+	sampleTimeouts = 10
+
+	stalledAfter = time.Second // see Stalled
 )
 
 // Sampler reads WAL positions on demand. All sessions share it. Each sample of the primary is a numbered
@@ -40,8 +46,8 @@ type Sampler struct {
 
 	begin     time.Time
 	requested atomic.Int64  // time of the last Request, in nanoseconds since begin
-	hurried   atomic.Int64  // time of the last Hurry, in nanoseconds since begin
 	round     atomic.Uint64 // number of the last round; incremented before its query is sent
+	stallsAt  atomic.Int64  // time from which Stalled is true, in nanoseconds since begin; 0 after a successful round
 	samples   atomic.Pointer[cluster.Samples]
 
 	mu struct {
@@ -56,7 +62,6 @@ func newSampler(timeout time.Duration, backends []Target, conn ConnConfig, prima
 	s := &Sampler{conn: conn, primary: primary, requestProbe: requestProbe, begin: time.Now()}
 	s.samples.Store(&cluster.Samples{})
 	s.requested.Store(int64(-samplePollWindow)) // start without a recent request
-	s.hurried.Store(int64(-hurryWindow))
 	s.readers.Store(new([]*positionReader))
 	s.configure(timeout, backends)
 	return s
@@ -64,14 +69,14 @@ func newSampler(timeout time.Duration, backends []Target, conn ConnConfig, prima
 
 // configure replaces the timeout and the set of sampled backends.
 func (s *Sampler) configure(timeout time.Duration, backends []Target) {
-	s.timeout.Store(int64(timeout))
+	s.timeout.Store(int64(sampleTimeouts * timeout))
 	old, next := *s.readers.Load(), []*positionReader(nil)
 	for _, t := range backends {
 		i := slices.IndexFunc(old, func(a *positionReader) bool { return a.target == t })
 		if i >= 0 {
 			next = append(next, old[i])
 		} else {
-			next = append(next, &positionReader{s: s, target: t, name: t.Name, wake: make(chan struct{}, 1)})
+			next = append(next, &positionReader{s: s, target: t, name: t.Name, wake: make(chan struct{}, 1), hasten: notify.NewSignal()})
 		}
 	}
 	s.readers.Store(&next)
@@ -103,21 +108,33 @@ func (s *Sampler) Request() {
 	}
 }
 
-// Hurry lets the next samples follow each other more closely. It is for callers that make every read wait for
-// a sample, and does not request one.
-func (s *Sampler) Hurry() {
-	// Every read calls Hurry, so most calls must not write to memory that the event loops share.
-	if now := int64(time.Since(s.begin)); now-s.hurried.Load() >= int64(time.Millisecond) {
-		s.hurried.Store(now)
+// Hurry is Request for a read that waits until the named standby has the commits of a round. That round starts at once,
+// unless it has started already or must follow the one in progress. It never blocks.
+func (s *Sampler) Hurry(standby string, round uint64) {
+	now := time.Since(s.begin)
+	s.requested.Store(int64(now))
+	primary, _ := s.primary()
+	for _, a := range *s.readers.Load() {
+		switch {
+		case a.name == primary && a.sent.Load() < round:
+			a.hasten.Set()
+		case a.name == standby:
+			if a.hurriedUntil.Store(int64(now + hurryWindow)); behind(s.Samples(), standby) {
+				a.notify()
+			}
+		}
 	}
 }
 
-// gap returns the minimum time between the starts of two samples of a backend.
-func (s *Sampler) gap() time.Duration {
-	if time.Since(s.begin)-time.Duration(s.hurried.Load()) < hurryWindow {
-		return hurriedSampleGap
+// Stalled reports whether waiting for a round is probably in vain, because the last one has failed, or the current one has
+// lasted for stalledAfter. It then also requests a round, whose success ends that state.
+func (s *Sampler) Stalled() bool {
+	at := s.stallsAt.Load()
+	if at == 0 || time.Since(s.begin) < time.Duration(at) {
+		return false
 	}
-	return minSampleGap
+	s.Request()
+	return true
 }
 
 // CloseIdle closes the sampler's connections if no sample has been requested for the given time. The next
@@ -189,22 +206,27 @@ func (s *Sampler) generationOf(a *positionReader) uint64 {
 
 // publishPrimary publishes the primary's position from a round, unless a newer round is already published. It
 // then wakes the readers of the standbys that may not have replayed that position.
-func (s *Sampler) publishPrimary(name string, round uint64, timeline uint32, lsn cluster.LSN) {
+func (s *Sampler) publishPrimary(name string, round uint64, timeline uint32, at primaryPosition, delay time.Duration) {
+	s.stallsAt.Store(0)
 	s.mu.Lock()
 	if s.samples.Load().Round < round {
 		s.update(func(n *cluster.Samples) {
-			s.mu.history = s.mu.history.add(name, timeline, round, lsn)
-			n.Round, n.Primary, n.Timeline, n.LSN = round, name, timeline, lsn
+			s.mu.history = s.mu.history.add(name, timeline, round, at)
+			n.Round, n.Primary, n.Timeline, n.LSN, n.Delay = round, name, timeline, at.lsn, delay
 			n.Replayed = slices.Clone(without(n.Replayed, name)) // drop the primary's entry from when it was a standby
 			for i := range n.Replayed {
-				n.Replayed[i].Round = s.mu.history.replayedBy(n.Replayed[i])
+				n.Replayed[i] = s.mu.history.advance(n.Replayed[i])
 			}
 		})
 	}
 	now := s.samples.Load()
 	s.mu.Unlock()
 	for _, a := range *s.readers.Load() {
-		if a.name != name && behind(now, a.name) {
+		switch {
+		case a.name == name:
+		case a.urgent():
+			a.hasten.Set()
+		case behind(now, a.name):
 			a.notify()
 		}
 	}
@@ -220,10 +242,9 @@ func (s *Sampler) publishReplayed(a *positionReader, generation uint64, r cluste
 	}
 	s.update(func(n *cluster.Samples) {
 		if i := slices.IndexFunc(n.Replayed, func(o cluster.Replayed) bool { return o.Backend == r.Backend }); i >= 0 {
-			r.Round = n.Replayed[i].Round
+			r.Round, r.CommitRound = n.Replayed[i].Round, n.Replayed[i].CommitRound
 		}
-		r.Round = s.mu.history.replayedBy(r)
-		n.Replayed = append(without(n.Replayed, r.Backend), r)
+		n.Replayed = append(without(n.Replayed, r.Backend), s.mu.history.advance(r))
 	})
 }
 

@@ -56,6 +56,8 @@ type pair struct {
 	mu struct {
 		sync.Mutex
 		primary, standby cluster.LSN
+		snapshot         string // the primary's, whose xmax is 20
+		xmin             string // the standby's
 		asked            map[string]int
 		promoted         bool
 	}
@@ -63,19 +65,19 @@ type pair struct {
 
 func newPair(t *testing.T) *pair {
 	w := &pair{before: func() {}}
-	w.mu.asked = map[string]int{}
+	w.mu.asked, w.mu.snapshot, w.mu.xmin = map[string]int{}, "10:20:10,11", "10"
 	w.p.be(prepared(func(name string) [][]byte {
 		w.before()
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.mu.asked["p "+name]++
-		return texts(w.mu.primary.String(), "000000030000000000000001", "16777216", "8192")
+		return texts(w.mu.primary.String(), "000000030000000000000001", "16777216", "8192", w.mu.snapshot, "20")
 	}))
 	w.s.be(prepared(func(name string) [][]byte {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.mu.asked["s "+name]++
-		return texts(w.mu.standby.String(), "3", map[bool]string{false: "t", true: "f"}[w.mu.promoted])
+		return texts(w.mu.standby.String(), w.mu.xmin, "3", map[bool]string{false: "t", true: "f"}[w.mu.promoted])
 	}))
 	conn := func(backend string) (*pgconn.Config, error) {
 		if backend == "p" {
@@ -252,20 +254,109 @@ func TestUnreachableStandbyIsLeftAlone(t *testing.T) {
 	})
 }
 
-// TestHurry checks that Hurry shortens the time between rounds only for hurryWindow.
+// TestHurry checks that a hurried read gets its round without a pause, that reads share a round, and that only a standby
+// that lacks a commit is asked.
 func TestHurry(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
 		w.set(100, 100)
-		w.Hurry()
-		for range 1000 {
+		for range 100 {
+			round := w.Mark() + 1
+			for range 3 {
+				w.Hurry("s", round)
+				synctest.Wait()
+			}
+			if !w.Samples().HasCommits("s", round) {
+				t.Fatalf("round %d needs time to pass: %+v", round, w.Samples())
+			}
+		}
+		if got, want := w.asked(), "map[p primary:100 s standby:1]"; got != want {
+			t.Errorf("the queries are %s, want %s", got, want)
+		}
+
+		w.commit(200, "11:20:11")
+		round := w.Mark() + 1
+		w.Hurry("s", round)
+		pass(3 * hurriedSampleGap / 2)
+		if w.Samples().HasCommits("s", round) {
+			t.Errorf("the standby counts as having a commit that it lacks: %+v", w.Samples())
+		}
+		w.set(200, 200)
+		if pass(hurriedSampleGap); !w.Samples().HasCommits("s", round) {
+			t.Errorf("the standby has caught up for %v, but the samples are %+v", hurriedSampleGap, w.Samples())
+		}
+	})
+}
+
+// TestStalled checks that a round that hangs or fails is reported until one succeeds.
+func TestStalled(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w := newPair(t)
+		w.timeout.Store(int64(time.Minute))
+		want := func(situation string, after time.Duration, stalled bool) {
+			t.Helper()
+			if pass(after); w.Stalled() != stalled {
+				t.Errorf("%s: Stalled() = %t, want %t", situation, !stalled, stalled)
+			}
+		}
+		want("without a request", time.Minute, false)
+		resume := make(chan struct{})
+		w.before = func() { <-resume }
+		w.Request()
+		want("during a slow round", stalledAfter/2, false)
+		want("during a round that hangs", stalledAfter, true)
+		close(resume)
+		want("after that round", minSampleGap, false)
+
+		healthy := prepared(func(string) [][]byte {
+			return texts("0/64", "000000030000000000000001", "16777216", "8192", "20:20:", "20")
+		})
+		w.p.be(nil)
+		w.invalidate("p")
+		w.Request()
+		want("after a failed login", 2*minSampleGap, true)
+		w.p.be(healthy)
+		want("before the next attempt", reconnectDelay, true)
+		want("after the attempt that Stalled has requested", 2*minSampleGap, false)
+	})
+}
+
+// commit gives the primary a new position and snapshot.
+func (w *pair) commit(lsn cluster.LSN, snapshot string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.primary, w.mu.snapshot = lsn, snapshot
+}
+
+// TestWALWithoutCommits checks that a standby need not replay WAL that follows the last commit.
+func TestWALWithoutCommits(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w := newPair(t)
+		want := func(situation string, commits, wal bool) {
+			t.Helper()
+			round := w.Mark() + 1
 			w.Request()
-			pass(time.Millisecond)
+			pass(3 * minSampleGap)
+			if r := replayed(w.Samples(), "s"); r.CommitRound >= round != commits || r.Round >= round != wal {
+				t.Errorf("%s: in round %d, the standby has %+v; want the commits: %t, all WAL: %t", situation, round, r, commits, wal)
+			}
 		}
-		want := uint64(hurryWindow/hurriedSampleGap + (time.Second-hurryWindow)/minSampleGap)
-		if n := w.Mark(); n < want || n > want+2 {
-			t.Errorf("%d rounds in a second, want %d", n, want)
-		}
+		w.set(100, 100)
+		want("at first", true, true)
+		w.set(200, 100)
+		want("after WAL of an open transaction", true, false)
+		w.commit(300, "10:20:10")
+		want("after a commit that changes neither xmin nor xmax", false, false)
+		w.set(400, 300)
+		want("after the replay of that commit", true, false)
+		w.invalidate("p")
+		want("on a new connection to the primary", false, false)
+		w.commit(500, "20:20:")
+		want("after the last commit", false, false)
+		w.mu.Lock()
+		w.mu.xmin = "20"
+		w.mu.Unlock()
+		want("after all transactions have ended on the standby", true, false)
 	})
 }
 

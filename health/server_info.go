@@ -28,10 +28,9 @@ type serverInfo struct {
 	insert   cluster.LSN // primary's WAL insert position, excluding an empty page's header
 	// received is a standby's WAL receive position. It is too low if the standby has restarted and not yet
 	// reconnected to its primary.
-	received    cluster.LSN
-	replayed    cluster.LSN
-	replayedAll bool   // see cluster.Vitals
-	ended       uint64 // see cluster.Run
+	received cluster.LSN
+	replayed cluster.LSN
+	ended    uint64 // see cluster.Run
 	// checkpoint is the latest checkpoint of a primary that has started without recovery, and otherwise 0.
 	checkpoint cluster.LSN
 	// xactAge is the age of the last replayed commit in seconds, or -1 if there is none. It depends on the
@@ -156,7 +155,6 @@ func prepareFactsSQL(wal func(column string) string) string {
 	CASE WHEN pg_is_in_recovery() THEN
 		(SELECT string_agg(pid::text, ' ') FROM pg_stat_activity WHERE wait_event_type = 'Lock' HAVING bool_or(backend_type = 'startup')) END,
 	` + wal(`CASE WHEN pg_last_wal_replay_lsn() IS NULL THEN (SELECT checkpoint_lsn FROM pg_control_checkpoint()) END`) + `,
-	` + wal(replayedAllSQL) + `,
 	` + wal(endedSQL)
 }
 
@@ -164,11 +162,6 @@ func prepareFactsSQL(wal func(column string) string) string {
 // it does not change in a checkpoint or a vacuum. The statement's snapshot precedes that position.
 const endedSQL = `CASE WHEN NOT pg_is_in_recovery() THEN
 		txid_snapshot_xmax(txid_current_snapshot()) - (SELECT count(*) FROM txid_snapshot_xip(txid_current_snapshot())) END`
-
-// replayedAllSQL is an SQL expression that is true if a standby has no WAL left to replay. The positions differ for good if
-// the primary has failed in the middle of a record, so it also checks whether replay waits for more WAL.
-const replayedAllSQL = `pg_is_in_recovery() AND (pg_last_wal_replay_lsn() = pg_last_wal_receive_lsn() OR EXISTS (
-		SELECT FROM pg_stat_activity WHERE backend_type = 'startup' AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')))`
 
 // reportedValuesSQL stands in for the time of the last reload if the monitor role may not read that time.
 const reportedValuesSQL = `(SELECT string_agg(current_setting(n), ' ') FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle',
@@ -275,7 +268,7 @@ func parseServerInfo(r *row) *serverInfo {
 	for pid := range strings.FieldsSeq(r.text()) {
 		f.lockWaiters = append(f.lockWaiters, uint32(r.parseUint(pid, 32)))
 	}
-	f.checkpoint, f.replayedAll = r.lsn(), r.text() == "t"
+	f.checkpoint = r.lsn()
 	if ended := r.text(); ended != "" {
 		f.ended = r.parseUint(ended, 64)
 	}

@@ -21,7 +21,7 @@ func (m *Monitor) Vitals(backend string) (v cluster.Vitals) {
 	}
 	s := &m.mu.lastProbes[m.mu.index[backend]]
 	if s.standby() {
-		v.Replayed, v.ReplayedAll = m.mu.ref.replayedBy(s, m.sampler.Samples()), s.info.replayedAll
+		v.Replayed = m.mu.ref.replayedBy(s, m.sampler.Samples())
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -40,7 +40,7 @@ func (r primaryReference) replayedBy(s *lastProbe, samples *cluster.Samples) clu
 	}
 	for _, sampled := range samples.Replayed {
 		if sampled.Backend == at.Backend && sampled.Server == at.Server {
-			at.Round = max(at.Round, sampled.Round)
+			at.Round, at.CommitRound = max(at.Round, sampled.Round), sampled.CommitRound
 		}
 	}
 	return at

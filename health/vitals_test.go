@@ -34,11 +34,6 @@ func TestVitals(t *testing.T) {
 	}
 
 	must(h1.Kill(ctx))
-	must(w.pg.Server("h2").Restart(ctx, pgtest.StopFast)) // its receive position is then too low
-	await.True(t, "h2 has replayed all its WAL", func() bool {
-		_, err := w.ProbeLogin(ctx, "h2")
-		return err == nil && w.Vitals("h2").ReplayedAll
-	})
 	must(h1.Start(ctx))
 	await.True(t, "the new postmaster has recovered", func() bool { return !w.Vitals("h1").Recovered.IsZero() })
 

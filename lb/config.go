@@ -50,6 +50,8 @@ type Config struct {
 	Transactions Transactions  `yaml:"transactions"`
 
 	RepeatableRead RepeatableRead `yaml:"repeatable_read"`
+	// ConsistencySet is true if the configuration has the key consistency.
+	ConsistencySet bool `yaml:"-"`
 
 	// ReadFunctions lists functions that are treated as reads even if they are declared VOLATILE.
 	// WriteFunctions lists functions that are treated as writes regardless of their declaration. Names have
@@ -87,7 +89,7 @@ type Redirect struct {
 func Default() Config {
 	return Config{
 		Mode:           ModeStatement,
-		Consistency:    ConsistencyUser,
+		Consistency:    ConsistencyCluster,
 		MaxLag:         10 * time.Second,
 		Transactions:   TransactionsPrimary,
 		RepeatableRead: RepeatableReadPrimary,

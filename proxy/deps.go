@@ -41,6 +41,8 @@ type Deps struct {
 	ObservationsChanged func() <-chan struct{}
 	// Vitals returns the crashes, the shutdown and the replay progress of a backend. It may be nil.
 	Vitals func(backend string) cluster.Vitals
+	// StandbyCluster reports whether Patroni runs a standby cluster, which is meant to have no primary. It may be nil.
+	StandbyCluster func() bool
 	// RequestProbe requests an immediate probe of a backend. It is called when a connection to that backend
 	// has failed.
 	RequestProbe func(backend string)
@@ -89,9 +91,10 @@ type Sampler interface {
 	Samples() *cluster.Samples
 	Mark() uint64
 	Request()
-	Hurry()                         // makes the next samples follow each other more closely
-	CloseIdle(unused time.Duration) // closes the sampler's connections if they have not been used for that long
-	Changed() <-chan struct{}       // returns a channel that is closed when Samples has newer results
+	Hurry(standby string, round uint64) // is Request for a read that waits for that standby and round
+	Stalled() bool                      // reports whether samples of the primary fail or hang
+	CloseIdle(unused time.Duration)     // closes the sampler's connections if they have not been used for that long
+	Changed() <-chan struct{}           // returns a channel that is closed when Samples has newer results
 }
 
 // HealthStats holds the values of SHOW pool_health_check_stats for one backend.

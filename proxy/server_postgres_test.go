@@ -44,7 +44,8 @@ type noSampler struct{}
 
 func (noSampler) Samples() *cluster.Samples { return &cluster.Samples{} }
 func (noSampler) Mark() uint64              { return 0 }
-func (noSampler) Hurry()                    {}
+func (noSampler) Stalled() bool             { return false }
+func (noSampler) Hurry(string, uint64)      {}
 func (noSampler) CloseIdle(time.Duration)   {}
 func (noSampler) Request()                  {}
 func (noSampler) Changed() <-chan struct{}  { return nil }

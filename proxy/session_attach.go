@@ -49,11 +49,7 @@ func (s *clientSession) applyRequests() (placed core.Slot) {
 		ctx, from := s.context(), *want.Ended
 		s.spawn(func() { s.checkShutdown(ctx, from) })
 	}
-	if want.Sample {
-		s.beginSampleWait()
-	} else if s.mu.sampleWait.since != 0 {
-		s.endSampleWait()
-	}
+	s.followSampleWait(want.Sample)
 	s.forgetExports()
 	s.limitLinger(want.Linger)
 	if want.Presumes {

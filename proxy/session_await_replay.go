@@ -1,7 +1,8 @@
 package proxy
 
 import (
-	"context"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/pgproxy/pgproxy/proxy/core"
@@ -15,109 +16,174 @@ import (
 // cases.
 const maxSampleWait = 100 * time.Millisecond
 
-// maxSampleWaitPoolBusy is a longer limit on how long a read waits for a standby to catch up. It applies if
-// the read would have to queue for a connection to the primary anyway. The session must hold no server
-// connection, because other sessions could be waiting for it.
-const maxSampleWaitPoolBusy = time.Second
+// longSampleWait replaces maxSampleWait if the read would have to queue for a connection to the primary anyway, and the
+// session holds no connection for which others could be waiting. It is also the limit for a read that must see all commits,
+// because a primary that is slow to report its position would be as slow to run the read. Such a read leaves earlier if
+// the delay is the standby's, unless a move could make its transaction fail.
+const longSampleWait = time.Second
 
 // sampleWait is the state of a session whose read waits for a standby to catch up.
 type sampleWait struct {
 	since   int64 // monotonic time at which the current read began to wait; 0 if none is waiting
 	timeout time.Duration
-	running bool // true while awaitSamples is running, which can be for several reads in a row
-
-	// The remaining fields matter only if Env.ReadsAllWrites is true.
-	mark      uint64        // Sampler.Mark when the read began to wait
-	lateAfter time.Duration // waiting time after which the standby counts as late
-	mayLeave  bool          // true if the read goes to the primary as soon as the standby is late
+	retryAt int64 // when the read is retried if it still waits after its timeout; 0 before that timeout
+	listed  bool  // true while the session is among the sampleWaiters, which can be for several reads in a row
 }
 
-// noteRound shortens the wait to consistency.MaxReplayWait if the given round of sampling has provided the
-// primary's WAL position for the current read.
-func (w *sampleWait) noteRound(round uint64) {
-	if w.since == 0 || round <= w.mark {
+// followSampleWait begins, continues or ends the wait of a read for a sample, after a call into the core. s.mu must be held.
+func (s *clientSession) followSampleWait(waits bool) {
+	w, f := &s.mu.sampleWait, s.env.fresh
+	if f != nil && f.requested.round != 0 {
+		if waits {
+			f.awaited = f.requested
+		}
+		f.requested = replayGoal{}
+	}
+	switch {
+	case waits && w.since == 0:
+		s.beginSampleWait()
+	case !waits && w.since != 0:
+		s.endSampleWait()
+	case !waits:
 		return
 	}
-	w.lateAfter = min(w.lateAfter, time.Duration(monotonic.Now()-w.since)+consistency.MaxReplayWait)
-	if w.mayLeave {
-		w.timeout = w.lateAfter
-	}
-}
-
-// left returns how much longer the current read may wait, or the whole timeout if none is waiting.
-func (w *sampleWait) left() time.Duration {
-	if w.since == 0 {
-		return w.timeout
-	}
-	return w.timeout - time.Duration(monotonic.Now()-w.since)
-}
-
-// beginSampleWait starts the timeout of a read that waits for a sample, unless it has started already. s.mu
-// must be held.
-func (s *clientSession) beginSampleWait() {
-	w := &s.mu.sampleWait
-	if w.since == 0 {
-		w.since, w.timeout = monotonic.Now(), maxSampleWait
-		if s.mu.servers == ([core.Standby + 1]*attachedConn{}) && s.env.LongPoolWait("") {
-			w.timeout = maxSampleWaitPoolBusy
-		}
-		w.mark, w.lateAfter = s.env.Mark(), maxSampleWait
-		w.mayLeave = s.env.awaitedStandby != "" && w.timeout == maxSampleWait
-	}
 	s.limitQueuedWait()
-	if !w.running && !s.over() {
-		w.running = true
-		ctx := s.context()
-		s.spawn(func() { s.awaitSamples(ctx) })
+}
+
+// beginSampleWait starts the timeout of a read that waits for a sample. s.mu must be held.
+func (s *clientSession) beginSampleWait() {
+	w, f := &s.mu.sampleWait, s.env.fresh
+	w.since, w.timeout, w.retryAt = monotonic.Now(), maxSampleWait, 0
+	poolBusy := s.mu.servers == ([core.Standby + 1]*attachedConn{}) && s.env.LongPoolWait("")
+	fresh := f != nil && f.awaited.round != 0 && !f.primaryBehind
+	if poolBusy || fresh || s.env.ReadsAllWrites() && s.mu.core.StaysOnStandby() {
+		w.timeout = longSampleWait
 	}
+	if f != nil {
+		f.lateAfter, f.mayLeave = 0, fresh && !poolBusy && !s.mu.core.StaysOnStandby()
+	}
+	if !w.listed {
+		w.listed = true
+		s.upstream.sampleWaiters.add(s)
+	}
+	s.examineSamples(w.since) // a sample may have arrived since the core looked
 }
 
 // endSampleWait records that the read has stopped waiting, and tells other sessions if the standby was late.
 // s.mu must be held.
 func (s *clientSession) endSampleWait() {
-	w, standby := &s.mu.sampleWait, s.env.awaitedStandby
-	if sv := s.mu.servers[core.Standby]; standby == "" && sv != nil {
-		standby = sv.serverConn.Backend // the read is in a transaction there
+	w := &s.mu.sampleWait
+	if f := s.env.fresh; f != nil && f.awaited.round != 0 {
+		now := monotonic.Now()
+		waited := time.Duration(now - w.since)
+		if f.lateAfter != 0 && waited >= f.lateAfter && !s.env.Samples().HasCommits(f.awaited.standby, f.awaited.round) {
+			s.cluster.LateStandbys.Add(f.awaited.standby, now)
+		}
+		f.series.Waited(now, waited)
+		f.awaited = replayGoal{}
 	}
-	if now := monotonic.Now(); standby != "" && s.env.ReadsAllWrites() && now-w.since >= int64(w.lateAfter) {
-		s.cluster.LateStandbys.Add(standby, now)
-	}
-	w.since, s.env.awaitedStandby = 0, ""
-	s.limitQueuedWait()
+	w.since = 0
 }
 
-// awaitSamples runs while reads wait for a standby to catch up. It lets the session's state machine retry the
-// read after each new sample of WAL positions. After the read's timeout it tells the state machine to stop
-// waiting. If the read still cannot proceed, it is retried only once per timeout, because many sessions may
-// be waiting at the same time.
-func (s *clientSession) awaitSamples(ctx context.Context) {
-	w, late := &s.mu.sampleWait, false
-	timer := time.NewTimer(maxSampleWait)
-	defer timer.Stop()
-	for waiting := true; waiting; {
-		changed := s.cluster.Sampler.Changed()
-		s.mu.Lock()
-		if samples := s.env.Samples(); samples != nil {
-			w.noteRound(samples.Round)
-		}
-		if timer.Reset(w.left()); late {
-			changed = nil
-			timer.Reset(w.timeout)
-		}
-		// Record progress, so that resumeInput retries the waiting read.
+// examineSamples makes the core retry the waiting read, unless the samples are known not to help it yet. s.mu must be held.
+func (s *clientSession) examineSamples(now int64) {
+	w, f, samples := &s.mu.sampleWait, s.env.fresh, s.env.Samples()
+	if f == nil || f.awaited.round == 0 {
 		s.noteProgress()
-		s.mu.Unlock()
+		return
+	}
+	switch {
+	case f.lateAfter != 0:
+	case samples != nil && samples.Round >= f.awaited.round: // from now on, only the standby delays the read
+		s.cluster.Relief.Note(samples.Round, samples.Delay, f.batchTime)
+		waited := time.Duration(now - w.since)
+		if f.lateAfter = min(waited+consistency.ReplayWait(waited, f.batchTime), w.timeout); f.mayLeave {
+			w.timeout = f.lateAfter
+		}
+	case f.mayLeave && (s.cluster.Sampler.Stalled() || !s.cluster.Availability().Leased()):
+		w.timeout = 0
+	}
+	if samples.HasCommits(f.awaited.standby, f.awaited.round) {
+		s.noteProgress()
+	}
+}
+
+// attendSampleWait lets the waiting read continue if it can, and tells the core to stop waiting after the read's timeout.
+// If the read still cannot proceed, it is retried only once per maxSampleWait, because many sessions may be waiting at the
+// same time. It returns the monotonic time of the next timeout, or 0 if the session has left the sampleWaiters.
+func (s *clientSession) attendSampleWait() (next int64) {
+	s.locked(func() {
+		w, now := &s.mu.sampleWait, monotonic.Now()
+		if w.since == 0 || s.over() {
+			w.listed = false
+			return
+		}
+		if w.retryAt == 0 {
+			s.examineSamples(now)
+		}
+		if next = max(w.since+int64(w.timeout), w.retryAt); next <= now {
+			next = now + int64(maxSampleWait)
+			w.retryAt = next
+			s.mu.core.StopWaiting()
+			s.noteProgress()
+			s.flush()
+		}
+	})
+	return next
+}
+
+// sampleWaiters holds the sessions whose reads wait for a sample. One goroutine attends to all of them, and runs only while
+// there are any. The zero value is ready to use.
+type sampleWaiters struct {
+	mu struct {
+		sync.Mutex
+		added   []*clientSession // sessions that the goroutine has not seen yet
+		running bool
+	}
+}
+
+func (q *sampleWaiters) add(s *clientSession) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.mu.added = append(q.mu.added, s); !q.mu.running {
+		q.mu.running = true
+		go q.run(s.cluster.Sampler)
+	}
+}
+
+// take appends the new sessions to waiting. If the result is empty, the goroutine must end.
+func (q *sampleWaiters) take(waiting []*clientSession) []*clientSession {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	waiting = append(waiting, q.mu.added...)
+	clear(q.mu.added)
+	q.mu.added, q.mu.running = q.mu.added[:0], len(waiting) > 0
+	return waiting
+}
+
+// run attends to the waiting sessions after each sample, and at each timeout. No timeout is shorter than MinReplayWait, so
+// sleeping for that long misses none of a session that is added meanwhile.
+func (q *sampleWaiters) run(sampler Sampler) {
+	timer := time.NewTimer(consistency.MinReplayWait)
+	defer timer.Stop()
+	var waiting []*clientSession
+	for {
+		changed := sampler.Changed()
+		if waiting = q.take(waiting); len(waiting) == 0 {
+			return
+		}
+		wakeAt := monotonic.Now() + int64(consistency.MinReplayWait)
+		waiting = slices.DeleteFunc(waiting, func(s *clientSession) bool {
+			next := s.attendSampleWait()
+			if next != 0 {
+				wakeAt = min(wakeAt, next)
+			}
+			return next == 0
+		})
+		timer.Reset(time.Duration(wakeAt - monotonic.Now()))
 		select {
 		case <-changed:
 		case <-timer.C:
-		case <-ctx.Done():
 		}
-		s.update(func() {
-			if late = w.left() <= 0 || ctx.Err() != nil; late {
-				s.mu.core.StopWaiting()
-			}
-			waiting = s.mu.core.Requests().Sample && !s.over() && ctx.Err() == nil
-			w.running = waiting
-		})
 	}
 }

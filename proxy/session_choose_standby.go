@@ -11,20 +11,12 @@ import (
 
 // Choose picks the server for a read. attached is the standby to which the session is already connected, if
 // any. The result is the name of a standby, or "" for the primary.
-//
-// If ReadsAllWrites is true, the read has to wait until the standby is known to be current. Choose returns the
-// primary if that wait would probably be in vain.
 func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
 	name := e.preferred(attached, hint)
-	if !e.ReadsAllWrites() {
+	if name == "" || !e.ReadsAllWrites() {
 		return name
 	}
-	if primary := e.cluster.Availability(); !primary.Leased() ||
-		primary == upstream.PrimaryOpen && e.cluster.LateStandbys.Has(name, e.time()) {
-		name = ""
-	}
-	e.awaitedStandby = name
-	return name
+	return e.worthWaitingFor(name, hint)
 }
 
 // preferred returns the server that should run a read. It follows the statement's hint or a matching entry of
@@ -48,6 +40,8 @@ func (e *sessionEnv) preferred(attached string, hint lb.Target) string {
 		return ""
 	case e.redirectTarget != "":
 		return e.ifUsable(r, e.redirectTarget)
+	case e.readBackendChosen && e.readBackend == "" && cfg.Mode == lb.ModeStatement && e.cluster.Relief.Take():
+		return e.setReadBackend(r, e.keepOrPickStandby(r, attached))
 	case e.keepsReadBackend(cfg, r) && (e.readBackend == "" || e.usable(r, e.readBackend)):
 		return e.readBackend
 	case !e.readBackendChosen:

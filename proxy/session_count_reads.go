@@ -19,6 +19,8 @@ func (e *sessionEnv) WhyPrimary() routing.Reason {
 	switch why := e.whyUnbalanced(); {
 	case why != routing.None:
 		return why
+	case e.fresh != nil && e.fresh.inSeries:
+		return routing.Series
 	case e.avoided != "" && e.time() < e.avoidedUntil:
 	case e.readBackend == "" && e.redirectTarget == "":
 		return routing.Weight
@@ -54,7 +56,7 @@ func (e *sessionEnv) CountRead(read, example *lb.Verdict, route, preparation rou
 		if e.session.effectiveSlot(core.Primary) == core.Standby {
 			route = routing.Standby
 		}
-	case route == routing.Standby, route == routing.Weight, route == routing.NoStandby, route == routing.Configured:
+	case route == routing.Standby, route == routing.Weight, route == routing.Series, route == routing.NoStandby, route == routing.Configured:
 	default:
 		if route == routing.Transaction && e.cluster.Settings().Balance.Transactions == lb.TransactionsUntilWrite {
 			route = routing.TransactionMode // BalancesTx has refused the default isolation level

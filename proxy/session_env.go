@@ -46,8 +46,7 @@ type sessionEnv struct {
 	avoidedUntil      int64         // time until which the avoided standby is not tried again
 	// readBackendWeights are the weights by which readBackend was chosen.
 	readBackendWeights weights
-	// awaitedStandby is the standby that was chosen for the current read, if ReadsAllWrites is true.
-	awaitedStandby string
+	fresh              *freshReads // nil until a read must wait for all commits
 
 	prepare prepareState
 
@@ -164,9 +163,6 @@ func (e *sessionEnv) Samples() *cluster.Samples { return e.cluster.Positions() }
 // Mark returns the number of the most recently started round of WAL position sampling.
 func (e *sessionEnv) Mark() uint64 { return e.cluster.Sampler.Mark() }
 
-// RequestSample requests a new round of WAL position sampling.
-func (e *sessionEnv) RequestSample() { e.cluster.Sampler.Request() }
-
 // ReadsOwnWrites reports whether the session's reads must reflect its own writes and everything that it has
 // already seen.
 func (e *sessionEnv) ReadsOwnWrites() bool {
@@ -179,12 +175,6 @@ func (e *sessionEnv) ReadsOwnWrites() bool {
 	case lb.ConsistencyEventual, lb.ConsistencyPrimary:
 	}
 	return false
-}
-
-// ReadsAllWrites reports whether the session's reads must reflect all earlier commits, including those that
-// did not pass through this member.
-func (e *sessionEnv) ReadsAllWrites() bool {
-	return e.cluster.Settings().Balance.Consistency == lb.ConsistencyCluster && !e.session.client.readOnly
 }
 
 // MonotonicReads reports whether a read must never return older data than the session has already seen.
@@ -223,7 +213,7 @@ func (e *sessionEnv) startAfterLastWrite(start *core.Start) {
 	if e.session.client.readOnly {
 		return
 	}
-	if e.cluster.Settings().Balance.Consistency == lb.ConsistencyUser {
+	if e.cluster.Consistency() == lb.ConsistencyUser {
 		start.FirstReadWaits = true
 		return
 	}
@@ -254,21 +244,10 @@ func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 	} else {
 		round = e.database.LastWriteTo(tables)
 	}
-	if round != core.InFlight && e.cluster.Settings().Balance.Consistency != lb.ConsistencyUser {
+	if round != core.InFlight && e.cluster.Consistency() != lb.ConsistencyUser {
 		return min(round, e.loginRound)
 	}
 	return round
-}
-
-// lastPossibleWrite is LastWrite for balance.consistency "cluster". Any commit may have completed just now, so
-// it returns the next round. While this member has no primary, another one may be accepting writes that cannot
-// be sampled, so no standby qualifies.
-func (e *sessionEnv) lastPossibleWrite(tables lb.Tables) (round uint64) {
-	if !e.cluster.Availability().Leased() {
-		return core.InFlight
-	}
-	e.cluster.Sampler.Hurry()
-	return max(e.Mark()+1, e.database.LastWriteTo(tables))
 }
 
 // SetWritesInFlight records the tables that the session may be committing to; an empty list clears them. They
@@ -339,6 +318,9 @@ func (e *sessionEnv) Answered(slot core.Slot) {
 	if slot == core.Standby {
 		e.lastStandbyResponse = e.time()
 	}
+	if e.fresh != nil {
+		e.fresh.answered(slot, e.time(), time.Duration(e.time()-e.batchSentAt))
+	}
 	e.cluster.Metrics.BatchDone(e.shard, e.session.effectiveSlot(slot), time.Duration(e.time()-e.batchSentAt))
 	e.stats.Add(stats.Queries, 1)
 	e.stats.AddDuration(stats.QueryTime, e.batchSentAt, e.time())
@@ -364,7 +346,14 @@ func (s *clientSession) checkVisibility(question core.ShownQuestion) {
 		return
 	}
 	s.mu.visibilityRequest = question.Number
+	asked := monotonic.Now()
 	s.cluster.Visibility.Submit(question.Standby, consistency.VisibilityRequest{Since: s.env.lastStandbyResponse, Done: func(shows bool) {
-		s.callCore(func(machine *core.Core) { machine.ShownChecked(question.Number, shows) })
+		s.callCore(func(machine *core.Core) {
+			if f, now := s.env.fresh, monotonic.Now(); f != nil {
+				f.primaryBehind = !shows
+				f.series.Waited(now, time.Duration(now-asked))
+			}
+			machine.ShownChecked(question.Number, shows)
+		})
 	}})
 }

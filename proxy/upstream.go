@@ -44,6 +44,7 @@ type Upstream struct {
 	lookups, lookupsSince atomic.Int64
 
 	consoleRoles    consoleRoles
+	sampleWaiters   sampleWaiters
 	switchoverDrain *switchoverDrain
 	announced       primaryPause           // result of the last call of announcePause
 	paused          atomic.Bool            // true if the primary is paused and every session has applied the pause
@@ -105,6 +106,7 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 		WatchSetting:   deps.WatchSetting,
 		ReplayBlocked:  u.leaveBlockedStandby,
 		Vitals:         deps.Vitals,
+		StandbyCluster: deps.StandbyCluster,
 		WithoutPrimary: u.rerouteQueuedReads,
 		ServerStopping: u.leaveStoppingServer,
 		CommittingPIDs: u.committingPIDs,

@@ -64,6 +64,28 @@ func TestUpgradeNotesOnCommits(t *testing.T) {
 	}
 }
 
+func TestUpgradeNotesOnReads(t *testing.T) {
+	const pooler = "backends: [{name: h1, address: '10.77.0.11:5432'}]\n"
+	const other = "clusters: [{name: b, backends: [{name: b1, address: '10.77.1.11:5432'}]}]\n"
+	topics := regexp.MustCompile(`all backends are standbys|far from the primary`)
+	used := writeFiles(t, map[string]string{"raft.db": ""})
+	for file, want := range map[string]string{
+		pooler:                  "all backends are standbys",
+		pooler + "site: east\n": "all backends are standbys, far from the primary",
+		other:                   "all backends are standbys",
+		pooler + "balance: {consistency: cluster}\n":      "",
+		pooler + "balance: {mode: off}\n":                 "",
+		pooler + other + "balance: {consistency: user}\n": "",
+	} {
+		c := configs.Parse("pgproxy.yaml", []byte(file)).Config
+		c.DataDir = used
+		notes := strings.Join(upgradeNotes(c, &pcp.Running{}), "\n")
+		if got := strings.Join(topics.FindAllString(notes, -1), ", "); got != want {
+			t.Errorf("for %q, the notes name %q, want %q:\n%s", file, got, want, notes)
+		}
+	}
+}
+
 func TestUpgradeNotesOnNetworks(t *testing.T) {
 	for name, tt := range map[string]struct {
 		files   map[string]string

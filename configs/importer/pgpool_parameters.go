@@ -62,7 +62,7 @@ var pgpoolRules = []rule{
 		"app_name_redirect_preference_list=", "database_redirect_preference_list=", "user_redirect_preference_list=",
 	}},
 	{Taken, "balance.transactions: until_write for every value, because reads on a standby see earlier writes (balance.consistency)", nil, []string{"disable_load_balance_on_write=transaction"}},
-	{NotNeeded, "by default, reads on a standby see the writes made through the same pgproxy (balance.consistency)", nil, []string{
+	{NotNeeded, "by default, reads on a standby see all earlier commits (balance.consistency)", nil, []string{
 		"dml_adaptive_object_relationship_list=", "track_table_mutation_ttl_factor=5", "track_table_mutation_max_staleness=60000ms",
 		"track_table_mutation_cold_start_duration=2000ms", "track_table_mutation_table_buckets=1024", "track_table_mutation_table_size=2048",
 	}},

@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -199,8 +200,15 @@ type Samples struct {
 	Round    uint64
 	Primary  string // name of the primary whose WAL position was sampled
 	Timeline uint32
-	LSN      LSN // result of pg_current_wal_insert_lsn() in this round
+	LSN      LSN           // result of pg_current_wal_insert_lsn() in this round
+	Delay    time.Duration // how much longer this round took than the fastest one on its connection
 	Replayed []Replayed
+}
+
+// HasCommits reports whether the standby is known to have every commit that was visible on the primary in the given round.
+// s may be nil.
+func (s *Samples) HasCommits(standby string, round uint64) bool {
+	return s != nil && slices.ContainsFunc(s.Replayed, func(r Replayed) bool { return r.Backend == standby && r.CommitRound >= round })
 }
 
 // Replayed is the replay position of one standby when it was last queried.
@@ -211,8 +219,12 @@ type Replayed struct {
 	Server   uint64
 	Timeline uint32
 	LSN      LSN
+	Xmin     uint64 // every transaction with a lower ID has ended on the standby; 0 if unknown
 	// Round is the newest sampling round (see Samples) whose primary WAL position the standby has replayed,
 	// or 0 if none is known. If Round is greater than the result of a health.Sampler.Mark call, the standby
 	// has every write that completed before that call.
 	Round uint64
+	// CommitRound is the newest round in which every commit that was visible on the primary is one that the standby has.
+	// Unlike Round, it does not cover a commit that only another standby shows yet.
+	CommitRound uint64
 }

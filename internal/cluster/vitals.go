@@ -15,6 +15,4 @@ type Vitals struct {
 
 	// Replayed is the position of a ready standby, and is zero for other servers. Its Round stays valid without a primary.
 	Replayed Replayed
-	// ReplayedAll is true if that standby has replayed every complete WAL record that it has.
-	ReplayedAll bool
 }

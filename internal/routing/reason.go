@@ -11,6 +11,7 @@ const (
 
 	Standby
 	Weight
+	Series
 	Configured
 	NoStandby
 	RecentWrite
@@ -52,6 +53,10 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	Weight: {
 		"weight", "the primary takes its share of the reads by weight",
 		"to move these reads, lower the primary's weight or set balance.redirects",
+	},
+	Series: {
+		"series", "the session sends a series of quick reads, which the primary answers sooner than a standby could be checked",
+		"no change is needed, because the reads return to the standbys when the primary is busy; to keep them there, give the primary weight 0",
 	},
 	Configured: {
 		"configured", "the configuration or a comment hint requests the primary",

@@ -187,11 +187,11 @@ func (pl *router) hasSchema(s *server, round uint64) bool {
 	if s.slot == Primary && !pl.exchange.refusesWrites() {
 		return true
 	}
-	if pl.env.PrimaryAbsent() { // a standby may count as current without being so
+	if pl.env.PrimaryAbsent() { // the schema cannot be checked
 		return false
 	}
 	samples := pl.env.Samples()
-	return samples != nil && samples.Primary == s.backend || pl.replayed(s.backend, round)
+	return samples != nil && samples.Primary == s.backend || pl.replayed(s.backend, round, false)
 }
 
 // prepareAuto sends the Parse message of a statement whose name is free on the connection.

@@ -21,7 +21,7 @@ type benchEnv struct {
 }
 
 func (e *benchEnv) Classify(sql []byte) *lb.Verdict { return e.verdicts[sql[0]] }
-func (e *benchEnv) RequestSample()                  {}
+func (e *benchEnv) RequestSample(string, uint64)    {}
 func (e *benchEnv) NoteWrites([]lb.Tables)          {}
 
 // roundTrip is the bytes that the client sends in one write, and the server's response.

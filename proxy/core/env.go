@@ -126,10 +126,10 @@ type Consistency interface {
 	// Synchronous reports whether pgproxy makes commits wait for a standby (failover.synchronous).
 	Synchronous() bool
 	// Samples returns the latest WAL position samples, Mark returns the current sampling round, and
-	// RequestSample asks for a new sample. See Sampler in package health.
+	// RequestSample asks for samples until the standby has reached the round, which may be InFlight. See Sampler in package health.
 	Samples() *cluster.Samples
 	Mark() uint64
-	RequestSample()
+	RequestSample(standby string, round uint64)
 	// NoteWrites is called when statements that may write have completed, and for a notification. tables lists the
 	// tables whose changes are now visible to other sessions.
 	NoteWrites(tables []lb.Tables)

@@ -38,9 +38,9 @@ func (pl *router) rerouteToStandby() bool {
 //  2. When there is a primary again, the transaction moves if that cannot cause an error. Otherwise the read stays queued
 //     until its standby has caught up or has been promoted.
 
-// txLacksPrimary reports whether rule 1 applies. If every read must see all writes, no standby can qualify.
+// txLacksPrimary reports whether rule 1 applies.
 func (pl *router) txLacksPrimary() bool {
-	return pl.exchange.inStandbyTx() && pl.env.PrimaryAbsent() && !pl.env.ReadsAllWrites()
+	return pl.exchange.inStandbyTx() && pl.env.PrimaryAbsent()
 }
 
 // queuedInTx reports whether the two rules have queued the batch.

@@ -149,7 +149,7 @@ func (pl *router) routeFacts() routeFacts {
 
 // addOutageFacts applies the rules of outage.go to the facts about a batch that its transaction's standby cannot run now.
 func (pl *router) addOutageFacts(f *routeFacts) {
-	if !f.standbyLags || pl.primaryOnlyTx() || pl.env.ReadsAllWrites() {
+	if !f.standbyLags || pl.primaryOnlyTx() {
 		return
 	}
 	f.noPrimary = pl.txLacksPrimary()
@@ -187,7 +187,7 @@ func (c *Core) route(where placement) Slot {
 			if c.input.batch.writesRound == InFlight {
 				// Another session's write that the read must see has not completed yet. Request a WAL
 				// position sample, because its arrival makes the core check that write again.
-				c.env.RequestSample()
+				c.env.RequestSample(c.exchange.conn(Standby).backend, InFlight)
 			}
 			c.router.waitForSample(true)
 			c.router.noteOutage()

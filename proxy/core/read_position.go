@@ -146,7 +146,7 @@ func (pl *router) caughtUp(backend string, run uint64) bool {
 	if !position.set || (run != 0 && run == position.answeredBy) || !pl.env.ReadsOwnWrites() {
 		return true
 	}
-	return pl.replayed(backend, position.round+1)
+	return pl.replayed(backend, position.round+1, pl.monotonic.unconfirmed)
 }
 
 // InFlight stands in for the WAL sampling round of a write that has not completed. It is higher than any real
@@ -159,26 +159,38 @@ const InFlight = math.MaxUint64
 func (pl *router) hasOthersWrites(backend string) bool {
 	b := &pl.input.batch
 	if b.writesRound == InFlight {
-		if b.writesRound = 0; b.hasSetter {
-			b.writesRound = pl.schemaRound()
+		b.writesRound = pl.lastWrite()
+	}
+	has := pl.replayed(backend, b.writesRound, false)
+	// A commit may have begun during the wait. The standby must not show it before the primary does.
+	if has && pl.readPosition.waiting && pl.lastWrite() == InFlight {
+		b.writesRound = InFlight
+		return false
+	}
+	return has
+}
+
+// lastWrite returns the highest result of Env.LastWrite for the queued messages.
+func (pl *router) lastWrite() (round uint64) {
+	if pl.input.batch.hasSetter {
+		round = pl.schemaRound()
+	}
+	tx := pl.exchange.standbyTx()
+	snapshot := tx.snapshot && !tx.answered
+	for i := range pl.input.queued {
+		m := &pl.input.queued[i]
+		if m.typ == pgwire.Parse && i+1 < len(pl.input.queued) && pl.input.queued[i+1].typ == pgwire.Bind && pl.input.queued[i+1].st == m.st {
+			continue // skip the Parse, because the Bind that follows depends on at least the same writes
 		}
-		tx := pl.exchange.standbyTx()
-		snapshot := tx.snapshot && !tx.answered
-		for i := range pl.input.queued {
-			m := &pl.input.queued[i]
-			if m.typ == pgwire.Parse && i+1 < len(pl.input.queued) && pl.input.queued[i+1].typ == pgwire.Bind && pl.input.queued[i+1].st == m.st {
-				continue // skip the Parse, because the Bind that follows depends on at least the same writes
+		snapshot = snapshot || m.beginsStandbyTx() && m.verdict.Effects&lb.EffectIsolation != 0
+		if tables, ok := m.reads(); ok {
+			if snapshot {
+				tables = lb.Tables{} // the zero value means all tables: later statements will use this snapshot too
 			}
-			snapshot = snapshot || m.beginsStandbyTx() && m.verdict.Effects&lb.EffectIsolation != 0
-			if tables, ok := m.reads(); ok {
-				if snapshot {
-					tables = lb.Tables{} // the zero value means all tables: later statements will use this snapshot too
-				}
-				b.writesRound = max(b.writesRound, pl.env.LastWrite(tables))
-			}
+			round = max(round, pl.env.LastWrite(tables))
 		}
 	}
-	return pl.replayed(backend, b.writesRound)
+	return round
 }
 
 // clockSkewed reports whether the queued messages depend on the current time and the standby's clock is
@@ -224,12 +236,13 @@ func dependsOnTime(queued []message) bool {
 	return false
 }
 
-// replayed reports whether the standby has replayed the WAL position sampled in the given round or a later
-// one. If not, it requests a new sample, unless round is InFlight. It returns true for round 0.
+// replayed reports whether the standby has the commits that the primary showed in the given round or a later one. With
+// allWAL, it must have all WAL of that round, which includes the commits that only another standby showed. If not, it
+// requests a new sample, unless round is InFlight. It returns true for round 0.
 //
 // The standby's address may lead to several servers. A sample of one does not count for the session's connection
 // to another.
-func (pl *router) replayed(backend string, round uint64) bool {
+func (pl *router) replayed(backend string, round uint64, allWAL bool) bool {
 	if round == 0 {
 		return true
 	}
@@ -238,14 +251,15 @@ func (pl *router) replayed(backend string, round uint64) bool {
 			if r := &s.Replayed[i]; r.Backend == backend {
 				b := &pl.input.batch
 				b.sampledRun = cmp.Or(b.sampledRun, r.Server) // all checks for a batch must concern one server
-				if r.Round >= round && r.Server == b.sampledRun && !pl.sampledElsewhere(backend) {
+				reached := r.Round >= round || !allWAL && r.CommitRound >= round
+				if reached && r.Server == b.sampledRun && !pl.sampledElsewhere(backend) {
 					return true
 				}
 			}
 		}
 	}
 	if round != InFlight {
-		pl.env.RequestSample()
+		pl.env.RequestSample(backend, round)
 	}
 	return false
 }
@@ -263,7 +277,7 @@ func (pl *router) sampledElsewhere(backend string) bool {
 // written means that the standby lacks other sessions' writes to the tables being read. Such writes may never
 // stop, so only a first read waits for them. It does not if one is still running (inFlight), which may take long.
 //
-// always makes the read wait in any case. It is set if Env.ReadsAllWrites is true. It is also set if the
+// always makes the read wait in any case. It is set if Env.ReadsAllWrites is true, unless inFlight is. It is also set if the
 // primary would not respond soon, because it accepts no new work or its pool has a long queue. The sample is
 // then likely to arrive sooner. And a response from the primary would advance the read position, so that the
 // next reads would go to the primary too.

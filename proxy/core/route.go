@@ -212,8 +212,8 @@ func (pl *router) chooseRead() Slot {
 		pl.input.batch.candidate = name
 		pl.readPosition.metOutage = pl.txLacksPrimary()
 		noPrimary := pl.draining || pl.readPosition.metOutage
-		always := noPrimary || pl.env.ReadsAllWrites() || pl.env.LongPoolWait(pl.readPosition.standby)
 		inFlight := pl.input.batch.writesRound == InFlight
+		always := noPrimary || pl.env.ReadsAllWrites() && !inFlight || pl.env.LongPoolWait(pl.readPosition.standby)
 		// Waiting cannot help a connection to a server that is not sampled.
 		if pl.input.batch.visibilityFailures == 0 && !pl.sampledElsewhere(name) && pl.readPosition.mustWait(written, inFlight, always) {
 			return None

@@ -30,6 +30,7 @@ type fakeEnv struct {
 	listens    bool
 	reading    bool // the catalog is being read
 	longWait   bool
+	allWrites  bool
 	awaited    bool   // other sessions are waiting for connections
 	suspects   bool   // no statement is proven to be clean
 	proof      uint64 // Sharing.Proof
@@ -70,6 +71,8 @@ func (e *fakeEnv) wrote([]lb.Tables) { e.event("wrote") }
 
 func (e *fakeEnv) lastWrite(t lb.Tables) uint64 {
 	switch {
+	case e.allWrites:
+		return max(e.mark+1, e.written)
 	case !t.Known:
 		return max(e.written, e.elsewhere, e.altered)
 	case t.Schema && len(t.Buckets) == 0:
@@ -150,6 +153,12 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 		e.altered = number()
 	case "roles":
 		e.roles = number()
+	case "commits": // the standby has the commits of the current round, but not all its WAL
+		s.Replayed = []cluster.Replayed{{Backend: value, Timeline: s.Timeline, CommitRound: s.Round}}
+	case "all-writes":
+		e.allWrites = true
+	case "in-flight":
+		e.written = InFlight
 	case "timeline":
 		s.Timeline = uint32(number())
 	default:
@@ -297,10 +306,10 @@ func (e *fakeEnv) Show(name string) string                    { return "SELECT r
 func (e *fakeEnv) Choose(string, lb.Target) string            { return e.choose }
 func (e *fakeEnv) Samples() *cluster.Samples                  { return e.samples }
 func (e *fakeEnv) Mark() uint64                               { return e.mark }
-func (e *fakeEnv) RequestSample()                             { e.event("asks for a sample") }
+func (e *fakeEnv) RequestSample(string, uint64)               { e.event("asks for a sample") }
 func (e *fakeEnv) MonotonicReads() bool                       { return e.confirms }
 func (e *fakeEnv) ReadsOwnWrites() bool                       { return true }
-func (e *fakeEnv) ReadsAllWrites() bool                       { return false }
+func (e *fakeEnv) ReadsAllWrites() bool                       { return e.allWrites }
 func (e *fakeEnv) LongPoolWait(string) bool                   { return e.longWait }
 func (e *fakeEnv) KeepsListening() bool                       { return e.listens }
 func (e *fakeEnv) ParameterStatus(Slot, []byte, []byte, bool) {}

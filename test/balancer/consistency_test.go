@@ -95,13 +95,13 @@ type farm struct {
 	turn     int
 }
 
-// startFarm starts n pgproxies with the given balance.consistency. They alternate between the pool modes.
-func startFarm(t *testing.T, c *pgtest.Cluster, n int, consistency string) *farm {
+// startFarm starts n pgproxies with the given balance section. They alternate between the pool modes.
+func startFarm(t *testing.T, c *pgtest.Cluster, n int, balance string) *farm {
 	t.Helper()
 	var ports []int
 	for i := range n {
 		ports = append(ports, proxytest.StartWith(t, binary, c, proxytest.Options{
-			Balance: "consistency: " + consistency, Watched: true,
+			Balance: balance, Watched: true,
 			Listen:   "proxy_protocol: [" + balancerAddress + "], drain: 1s",
 			Sections: "pool: {mode: " + []string{"transaction", "session"}[i%2] + "}\n",
 		}).Port)
@@ -163,9 +163,9 @@ func (f *farm) countStale(t *testing.T, reads int) map[string]int {
 	return stale
 }
 
-// TestReadYourWritesAcrossProxies checks that with balance.consistency: cluster, no read misses a write that
-// was made through another pgproxy or directly, although the standbys are 50 ms behind. With the default
-// setting, each kind of read must miss one. Without -short, it makes 10,000 reads through 20 pgproxies.
+// TestReadYourWritesAcrossProxies checks that with the defaults, no read misses a write that
+// was made through another pgproxy or directly, although the standbys are 50 ms behind. With balance.consistency:
+// user, each kind of read must miss one. Without -short, it makes 10,000 reads through 20 pgproxies.
 func TestReadYourWritesAcrossProxies(t *testing.T) {
 	t.Parallel()
 	proxies, reads := farmProxies, farmReads
@@ -175,8 +175,8 @@ func TestReadYourWritesAcrossProxies(t *testing.T) {
 	c := pgtest.StartCluster(t, pgtest.Options{Standbys: 2, Settings: map[string]string{"max_connections": "200"}})
 	value(t, connect(t, c.Primary().Port, "127.0.0.1", ""), "CREATE TABLE counter AS SELECT 0 AS n")
 
-	t.Run("cluster", func(t *testing.T) {
-		f := startFarm(t, c, proxies, "cluster")
+	t.Run("default", func(t *testing.T) {
+		f := startFarm(t, c, proxies, "")
 		for _, r := range readers {
 			await.True(t, "a current standby answers a read "+r.name, func() bool {
 				stale, onStandby := f.writeAndRead(t, r, func() { must(t, c.WaitForCatchup(t.Context())) })
@@ -194,12 +194,12 @@ func TestReadYourWritesAcrossProxies(t *testing.T) {
 		}
 	})
 	t.Run("user", func(t *testing.T) {
-		f := startFarm(t, c, proxies, "user")
+		f := startFarm(t, c, proxies, "consistency: user")
 		delayReplay(t, c, 50*time.Millisecond)
 		stale := f.countStale(t, reads)
 		// On a busy machine, 50 ms can pass between a write and its read. Paused standbys settle the remaining cases.
 		for _, r := range readers {
-			await.True(t, "the default consistency misses a write in a read "+r.name, func() bool {
+			await.True(t, "the value user misses a write in a read "+r.name, func() bool {
 				return stale[r.name] > 0 || f.staleWhilePaused(t, c, r)
 			})
 		}
@@ -220,7 +220,7 @@ func (f *farm) staleWhilePaused(t *testing.T, c *pgtest.Cluster, r reader) bool 
 	return stale
 }
 
-// TestNoStaleReadWithoutPrimary checks that with balance.consistency: cluster, reads wait for a primary.
+// TestNoStaleReadWithoutPrimary checks that with the defaults, reads wait for a primary.
 // pgproxy cannot know without one whether a standby has all commits.
 func TestNoStaleReadWithoutPrimary(t *testing.T) {
 	t.Parallel()
@@ -228,7 +228,7 @@ func TestNoStaleReadWithoutPrimary(t *testing.T) {
 	direct := connect(t, c.Primary().Port, "127.0.0.1", "")
 	value(t, direct, "CREATE TABLE counter AS SELECT 0 AS n")
 	p := proxytest.StartWith(t, binary, c, proxytest.Options{
-		Balance: "consistency: cluster", Watched: true, Health: "interval: 100ms, timeout: 20s",
+		Watched: true, Health: "interval: 100ms, timeout: 20s",
 		Sections: "hold: {timeout: 200ms}\n",
 	})
 	conn := connect(t, p.Port, "127.0.0.1", "")

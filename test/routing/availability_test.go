@@ -200,12 +200,12 @@ func (f *fixture) restart(t *testing.T, p *proxytest.Proxy, name string) {
 	await.True(t, name+" is taken again", func() bool { return f.newSessions(t, p)[name] > 0 })
 }
 
-// TestPrimaryLost checks that old and new sessions can read while there is no primary, and that writes fail
-// after hold.timeout.
+// TestPrimaryLost checks that with balance.consistency: user, old and new sessions can read while there is no primary,
+// and that writes fail after hold.timeout.
 func TestPrimaryLost(t *testing.T) {
 	f := newFixture(t, "CREATE TABLE t (n int)")
 	p := f.start(t, proxytest.Options{
-		Balance: "mode: statement", Health: quick, Sections: "hold: {timeout: 300ms}\nauth: {cache: 0s}\n",
+		Balance: "consistency: user", Health: quick, Sections: "hold: {timeout: 300ms}\nauth: {cache: 0s}\n",
 	})
 	for name, end := range map[string]func(context.Context) error{
 		"fast":      func(ctx context.Context) error { return f.Primary().Stop(ctx, pgtest.StopFast) },
@@ -248,7 +248,7 @@ func TestPrimaryLost(t *testing.T) {
 	}
 }
 
-// TestWritesWaitForThePrimary checks that writes sent while the primary is down are held, and succeed when it
+// TestWritesWaitForThePrimary checks that reads and writes sent while the primary is down are held, and succeed when it
 // is back.
 func TestWritesWaitForThePrimary(t *testing.T) {
 	f := newFixture(t, "CREATE TABLE t (n int)")
@@ -259,8 +259,12 @@ func TestWritesWaitForThePrimary(t *testing.T) {
 	g, ctx := errgroup.WithContext(t.Context())
 	for i := range writers {
 		conn := connect(t, p)
-		must(t, read(t.Context(), conn, i))
 		g.Go(func() error {
+			if i%2 == 0 {
+				if err := read(ctx, conn, i); err != nil {
+					return err
+				}
+			}
 			_, err := queryValue(ctx, conn, protocol(i%int(protocols)), "s", fmt.Sprintf("INSERT INTO t VALUES (%d)", i))
 			return err
 		})

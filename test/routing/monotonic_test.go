@@ -27,16 +27,16 @@ func TestCounterNeverGoesBack(t *testing.T) {
 		each = 200
 	}
 	for _, c := range []struct {
-		name    string
-		weights map[string]int
+		name, consistency string
+		weights           map[string]int
 	}{
-		{"the standbys read", map[string]int{"h1": 0, "h2": 1, "h3": 1}},
-		{"the primary reads too", map[string]int{"h1": 1, "h2": 1, "h3": 1}},
+		{"the standbys read", "cluster", map[string]int{"h1": 0, "h2": 1, "h3": 1}},
+		{"the primary reads too", "user", map[string]int{"h1": 1, "h2": 1, "h3": 1}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p := f.start(t, proxytest.Options{
 				// With this max_lag, pgproxy stops using a paused standby and returns to it later.
-				Balance: "mode: statement, max_lag: 300ms", Weights: c.weights, Health: quick,
+				Balance: "max_lag: 300ms, consistency: " + c.consistency, Weights: c.weights, Health: quick,
 			})
 			seen := f.watch(t, p, func(t *testing.T, n int) {
 				switch n {

@@ -17,7 +17,7 @@ func TestNotifiedWorkerSeesRow(t *testing.T) {
 	f := newFixture(t, "CREATE TABLE jobs (id int)")
 	for id, mode := range []string{"session", "transaction"} {
 		t.Run(mode, func(t *testing.T) {
-			p := f.start(t, proxytest.Options{Balance: "max_lag: 0s", Sections: "pool: {mode: " + mode + "}\n"})
+			p := f.start(t, proxytest.Options{Balance: "consistency: user, max_lag: 0s", Sections: "pool: {mode: " + mode + "}\n"})
 			read := fmt.Sprint("SELECT count(*) FROM jobs WHERE id = ", id)
 			listener, idle, inTx := connect(t, p), connect(t, p), connect(t, p)
 			must(t, listener.Exec(t.Context(), "LISTEN jobs").Close())

@@ -9,13 +9,13 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestWritesToOtherTables checks that a write that no standby has replayed sends reads of that table to the
-// primary, while reads of other tables stay on the standbys.
+// TestWritesToOtherTables checks that with balance.consistency: user, a write that no standby has replayed sends reads of
+// that table to the primary, while reads of other tables stay on the standbys.
 func TestWritesToOtherTables(t *testing.T) {
 	f := newFixture(t, `CREATE TABLE item (id int PRIMARY KEY, v int); INSERT INTO item VALUES (1, 0);
 		CREATE TABLE hit (id int PRIMARY KEY, v int); INSERT INTO hit VALUES (1, 0)`)
 	p := f.start(t, proxytest.Options{
-		Balance: "mode: statement, max_lag: 0s", Weights: map[string]int{"h1": 0, "h2": 1, "h3": 1},
+		Balance: "consistency: user, max_lag: 0s", Weights: map[string]int{"h1": 0, "h2": 1, "h3": 1},
 	})
 	writer, reader := connect(t, p), connect(t, p)
 	read := func() map[string]int {
@@ -46,7 +46,7 @@ func TestWritesToOtherTables(t *testing.T) {
 // matching columns and values, although no standby has replayed the ALTER TABLE.
 func TestColumnsBehindAMigration(t *testing.T) {
 	f := newFixture(t, `CREATE TABLE item (id int, old int); INSERT INTO item VALUES (1, 5)`)
-	p := f.start(t, proxytest.Options{Balance: "mode: statement, max_lag: 0s", Weights: map[string]int{"h1": 0, "h2": 1, "h3": 1}})
+	p := f.start(t, proxytest.Options{Balance: "consistency: user, max_lag: 0s", Weights: map[string]int{"h1": 0, "h2": 1, "h3": 1}})
 	migration, reader := connect(t, p), connect(t, p)
 	f.awaitStandbys(t, p)
 	_, err := queryValue(t.Context(), reader, simple, "", "SELECT abs(1)")

@@ -93,46 +93,40 @@ func awaitHeld(t *testing.T, p *proxytest.Proxy) {
 	await.Until(t, "a read waits for the primary", func(context.Context) error { return await.Equal(p.Metric(t, "pgproxy_held_clients"), 1) })
 }
 
-// TestPrimaryAbsentForHoldTimeout checks that a standby then serves a write that no probe has seen, but not while it has
-// WAL to replay.
+// TestPrimaryAbsentForHoldTimeout checks that a session then gets an error instead of losing its own write.
 func TestPrimaryAbsentForHoldTimeout(t *testing.T) {
 	f := newFixture(t, "CREATE TABLE t (n int)")
-	p := f.start(t, proxytest.Options{Balance: "max_lag: 0s", Health: quick, Operator: true, Metrics: true, Sections: "hold: {timeout: 3s}\n"})
+	p := f.start(t, proxytest.Options{Balance: "max_lag: 0s, consistency: user", Health: quick, Operator: true, Sections: "hold: {timeout: 300ms}\n"})
 	f.awaitStandbys(t, p)
-	f.pause(t, "h2", "h3")
+	for _, s := range f.Standbys() {
+		must(t, s.Exec(t.Context(), "postgres", "ALTER SYSTEM SET primary_conninfo = ''"))
+		must(t, s.Exec(t.Context(), "postgres", "SELECT pg_reload_conf()"))
+	}
+	must(t, f.Primary().AwaitTrue(t.Context(), "SELECT count(*) = 0 FROM pg_stat_replication"))
 	writer := connect(t, p)
 	wantOutcome(t, writer, "INSERT INTO t VALUES (1)", "")
-	must(t, f.Primary().AwaitTrue(t.Context(), "SELECT bool_and(flush_lsn >= pg_current_wal_flush_lsn()) FROM pg_stat_replication"))
-	lost := beginQuery(t, writer, "INSERT INTO t SELECT 2 FROM pg_sleep(3600) lost")
-	f.sleeper(t, "h1", "lost")
 	f.killPrimary(t, p)
-	lost("08007")
-	wantOutcome(t, connect(t, p), "SELECT max(n) FROM t", "57P03")
-
-	queued := beginQuery(t, writer, "SELECT max(n) FROM t")
-	awaitHeld(t, p)
-	f.resume(t, "h3")
-	queued("1")
-	for range 4 {
-		wantOutcome(t, connect(t, p), "SELECT max(n) FROM t", "1")
+	for range 3 { // each waits for hold.timeout
+		wantOutcome(t, writer, "SELECT count(*) FROM t", "57P03")
 	}
 }
 
 // TestTransactionsWithoutPrimary checks that a read in a transaction on a lagging standby waits, and then sees the
-// application's write without an error, however the absence of the primary ends.
+// application's write without an error, however the absence of the primary ends, unless hold.timeout passes first.
 func TestTransactionsWithoutPrimary(t *testing.T) {
 	const read = "SELECT max(n) FROM t WHERE now() IS NOT NULL"
-	for _, end := range []string{"hold.timeout", "restart", "promotion"} {
-		t.Run(end, func(t *testing.T) {
-			hold := "3s"
+	for _, name := range []string{"user/hold.timeout", "user/restart", "user/promotion", "cluster/restart", "cluster/promotion"} {
+		t.Run(name, func(t *testing.T) {
+			consistency, end, _ := strings.Cut(name, "/")
+			hold := "1s"
 			if end != "hold.timeout" {
 				pgtest.Long(t)
 				hold = "1m"
 			}
 			f := newFixture(t, "CREATE TABLE t (n int)")
 			p := f.start(t, proxytest.Options{
-				Weights: map[string]int{"h1": 0, "h2": 1, "h3": 0}, Balance: "max_lag: 0s", Health: quick, Operator: true, Metrics: true,
-				Sections: "hold: {timeout: " + hold + "}\n",
+				Weights: map[string]int{"h1": 0, "h2": 1, "h3": 0}, Balance: "max_lag: 0s, consistency: " + consistency,
+				Health: quick, Operator: true, Metrics: true, Sections: "hold: {timeout: " + hold + "}\n",
 			})
 			awaitOnStandby(t, p, read)
 			begin := func(first string) (conn *pgconn.PgConn) {
@@ -152,6 +146,7 @@ func TestTransactionsWithoutPrimary(t *testing.T) {
 			if end == "hold.timeout" {
 				wantOutcome(t, impatient, read, "57P03")
 				wantOutcome(t, impatient, read, "25P02")
+				return
 			}
 
 			first, second := beginQuery(t, movable, read), beginQuery(t, unmovable, read)
@@ -166,9 +161,6 @@ func TestTransactionsWithoutPrimary(t *testing.T) {
 				f.resume(t, "h2")
 			case "promotion":
 				must(t, f.Server("h2").Promote(t.Context()))
-				first("1")
-			default:
-				f.resume(t, "h2")
 				first("1")
 			}
 			second("1")

@@ -17,7 +17,7 @@ const writesTable = `CREATE TABLE own (n int PRIMARY KEY)`
 // 1,000 with -short.
 func TestOwnWrites(t *testing.T) {
 	f := newFixture(t, writesTable)
-	p := f.start(t, proxytest.Options{Balance: "mode: statement"})
+	p := f.start(t, proxytest.Options{Balance: "consistency: user"})
 	f.awaitStandbys(t, p)
 	w := newWriter(t, p)
 	for _, phase := range []struct {
@@ -69,7 +69,7 @@ func TestOwnWrites(t *testing.T) {
 // session.
 func TestOwnWritesOfTheLastSession(t *testing.T) {
 	f := newFixture(t, writesTable)
-	p := f.start(t, proxytest.Options{Balance: "mode: statement"})
+	p := f.start(t, proxytest.Options{Balance: "consistency: user"})
 	f.awaitStandbys(t, p)
 	for _, phase := range []struct {
 		name   string

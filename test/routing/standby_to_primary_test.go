@@ -19,7 +19,7 @@ import (
 func TestMoves(t *testing.T) {
 	f := newFixture(t, `CREATE TABLE item (v int); INSERT INTO item VALUES (0); CREATE SEQUENCE number; CREATE TYPE mood AS ENUM ('a'); CREATE TYPE gone AS ENUM ('a');
 		CREATE FUNCTION one() RETURNS int STABLE LANGUAGE sql AS 'SELECT 1'`)
-	options := proxytest.Options{Balance: "mode: statement, max_lag: 0s", Weights: map[string]int{"h1": 0, "h2": 1}}
+	options := proxytest.Options{Balance: "consistency: user, max_lag: 0s", Weights: map[string]int{"h1": 0, "h2": 1}}
 	p := f.start(t, options)
 	reader, writer := connect(t, p), connect(t, p)
 	run := func(conn *pgconn.PgConn, sql string) string {

@@ -64,13 +64,14 @@ func (l load) unwritten(session int) int {
 	return readsOf(session)
 }
 
+// TestReadsAreSplitByWeight checks exact counts. With the default consistency, those would depend on the standbys' speed.
 func TestReadsAreSplitByWeight(t *testing.T) {
 	f := newFixture(t, `CREATE TABLE item (id int PRIMARY KEY, v text NOT NULL);
 		INSERT INTO item SELECT g, 'item ' || g FROM generate_series(1, 1000) g;
 		CREATE TABLE hit (session int, n int)`)
 	for _, l := range loads {
 		t.Run(l.name, func(t *testing.T) {
-			p := f.start(t, proxytest.Options{Balance: "mode: statement", Weights: weights})
+			p := f.start(t, proxytest.Options{Balance: "consistency: user", Weights: weights})
 			// Loading the catalog after DDL may prune pages, which writes WAL that is flushed a moment later.
 			// Wait until reads go to the standbys.
 			first := connect(t, p)

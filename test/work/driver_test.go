@@ -182,7 +182,7 @@ func (*env) Samples() *cluster.Samples                      { return samples }
 func (*env) Yield() bool                                    { return false }
 func (*env) LongPoolWait(string) bool                       { return false }
 func (*env) Mark() uint64                                   { return 0 }
-func (*env) RequestSample()                                 {}
+func (*env) RequestSample(string, uint64)                   {}
 func (*env) ReadsAllWrites() bool                           { return false }
 func (*env) ReadsOwnWrites() bool                           { return false }
 func (*env) HasWaiters(core.Slot) bool                      { return false }

@@ -40,7 +40,8 @@ type Sampler interface {
 	Samples() *cluster.Samples
 	Mark() uint64
 	Request()
-	Hurry()
+	Hurry(standby string, round uint64)
+	Stalled() bool
 	CloseIdle(unused time.Duration)
 	Changed() <-chan struct{}
 }
@@ -53,6 +54,7 @@ type Deps struct {
 	Observations        func() map[string]cluster.Observation
 	ObservationsChanged func() <-chan struct{}
 	Vitals              func(backend string) cluster.Vitals
+	StandbyCluster      func() bool
 	RequestProbe        func(backend string)
 	LoggedIn            func(address string, pid uint32)
 	OtherMembers        func() []string
@@ -133,6 +135,7 @@ type Cluster struct {
 	ReadOnlyRoundRobin lb.WeightedRoundRobin   // picks among the standbys that serve read-only sessions
 	Visibility         *consistency.VisibilityChecker
 	LateStandbys       consistency.LateStandbys
+	Relief             consistency.Relief
 	ReadMoves          consistency.MoveLimit
 	Conflicts          Conflicts
 

@@ -77,8 +77,15 @@ func (c *Cluster) availabilityIn(state *cluster.State) (PrimaryAvailability, tim
 	}
 }
 
-// UpdateRouting recomputes the routing. It returns the remaining time of the lease, or else the time until the primary has
-// been absent for hold.timeout, or 0. The caller must call it again after that time, because neither event is signaled.
+// LeasedNow is Availability().Leased(), but notices the end of the lease at once. A sample of the primary needs that,
+// because the sampler's connection does not check the lease.
+func (c *Cluster) LeasedNow() bool {
+	primary, _ := c.availabilityIn(c.State())
+	return primary.Leased()
+}
+
+// UpdateRouting recomputes the routing. It returns the remaining time of the lease, or 0. The caller must call it again
+// after that time, because the end of a lease is not signaled.
 func (c *Cluster) UpdateRouting() time.Duration {
 	state := c.State()
 	primary, remaining := c.availabilityIn(state)
@@ -112,9 +119,9 @@ func (c *Cluster) UpdateRouting() time.Duration {
 		r.preferSite(state, site)
 	}
 	c.Metrics.Configure(state.Backends)
-	overdueIn := c.prepareOutage(r, state, primary)
+	c.prepareOutage(r, state)
 	c.Routing.Store(r)
-	return max(remaining, overdueIn)
+	return remaining
 }
 
 // replayWaits reports whether the standby's WAL replay waits for a lock. A read of that table would wait behind it.

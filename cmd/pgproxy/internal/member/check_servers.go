@@ -92,6 +92,7 @@ func checkBackends(ctx context.Context, cfg *configs.Config, clients clientLogin
 		asking.Go(func() { all[i], found[i] = checkBackend(ctx, cfg, servers, b, clients) })
 	}
 	asking.Wait()
+	all = append(all, onlyStandbysWarnings(cfg, found))
 	checked := checkedServers{warnings: slices.Compact(slices.Sorted(slices.Values(slices.Concat(all...)))), identified: map[string]cluster.Observation{}}
 	for i, b := range cfg.Backends {
 		checked.identified[b.Name] = found[i]
@@ -99,7 +100,8 @@ func checkBackends(ctx context.Context, cfg *configs.Config, clients clientLogin
 	return checked
 }
 
-// checkBackend returns the warnings about one server. It also identifies a server that has a replication_address.
+// checkBackend returns the warnings about one server. It also returns the role of a standby, and identifies a server that has a
+// replication_address.
 func checkBackend(ctx context.Context, cfg *configs.Config, servers *backend.Connector, b proxy.BackendConfig, clients clientLogins) (warnings []string, found cluster.Observation) {
 	probeConfig := func(string) (*pgconn.Config, error) { return servers.ProbeConfig(b.Address) }
 	var conn *pgconn.PgConn
@@ -116,6 +118,9 @@ func checkBackend(ctx context.Context, cfg *configs.Config, servers *backend.Con
 	}
 	if b.ReplicationAddress != "" {
 		found, _ = agent.Identify(ctx, conn) // after an error, the addresses are not compared
+	}
+	if results, err := conn.Exec(ctx, "SELECT WHERE pg_catalog.pg_is_in_recovery()").ReadAll(); err == nil && results[0].CommandTag.RowsAffected() > 0 {
+		found.Role = cluster.RoleStandby
 	}
 	if warnings, err = servers.MissingPrivileges(ctx, b.Address); err != nil {
 		warnings = append(warnings, fmt.Sprintf("%s: cannot check the monitor role: %s", b.Name, reasonOf(err)))

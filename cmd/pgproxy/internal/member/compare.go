@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/host/inputlimit"
+	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -82,6 +83,10 @@ func (m *member) comparedKeys() cluster.Values {
 		maps.DeleteFunc(all, func(key, value string) bool {
 			return key == "failover.synchronous" && value == "off" || key == "failover.synchronous_method" && value == "first"
 		})
+		delete(all, "balance.consistency")
+		if b := m.running().Balance; b.ConsistencySet && b.Consistency != lb.ConsistencyUser { // It reports every other value.
+			all["balance.consistency"] = string(b.Consistency)
+		}
 	}
 	for key, text := range c.texts {
 		all[key] = m.digest(text)

@@ -89,7 +89,7 @@ func (s *stack) operatorDeps() pcp.Deps {
 	deps := pcp.Deps{
 		Member: s.cfg.Name, Managed: s.cfg.Failover.Mode == failover.ModeManaged, Patroni: s.cfg.FollowsPatroni(),
 		Name: s.name, NoBackends: func() bool { return !s.running.Load().HasMain() }, Retired: s.retired, Timers: s.cfg.Timers(),
-		StandbyCluster: func() bool { return s.patroni != nil && s.patroni.StandbyCluster() },
+		StandbyCluster: s.standbyCluster,
 		Cluster:        shownCluster{s.watchdog, s.leaseEnd}, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports, CreateCluster: s.watchdog.Create,
 		Watchdog: func() pcp.WatchdogStatus { return s.watchdogStatus(context.Background()) },
 		LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.removeMember,

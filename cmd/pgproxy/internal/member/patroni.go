@@ -144,3 +144,6 @@ func checkPatroniFiles(f *configs.File, secret func(path, file string)) {
 		checkAuthorities(f, "failover.patroni.ca_file", p.CAFile)
 	}
 }
+
+// standbyCluster reports whether Patroni runs a standby cluster.
+func (s *stack) standbyCluster() bool { return s.patroni != nil && s.patroni.StandbyCluster() }

@@ -249,6 +249,7 @@ func (s *stack) newUpstream(deps stackDeps) (*proxy.Upstream, error) {
 		Observations:        s.monitor.Observations,
 		ObservationsChanged: s.monitor.Changed,
 		Vitals:              s.monitor.Vitals,
+		StandbyCluster:      s.standbyCluster,
 		WatchSetting:        s.monitor.WatchSetting,
 		RequestProbe:        s.monitor.RequestProbe,
 		GoesOn:              s.serverStillRunning,

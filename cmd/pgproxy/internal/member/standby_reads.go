@@ -63,3 +63,13 @@ func feedbackWarnings(ctx context.Context, cfg *configs.Config, b proxy.BackendC
 	}
 	return []string{fmt.Sprintf("%s: reads are balanced to this standby, but hot_standby_feedback is off, so VACUUM on the primary can cancel long reads; %s", b.Name, remedy)}
 }
+
+// onlyStandbysWarnings reports that no read can run, because each must ask a primary, and all backends are standbys.
+func onlyStandbysWarnings(cfg *configs.Config, found []cluster.Observation) []string {
+	asksPrimary := cfg.Balance.Consistency == lb.ConsistencyCluster && (cfg.Balance.ConsistencySet || !cfg.FollowsPatroni())
+	mayHavePrimary := slices.ContainsFunc(found, func(o cluster.Observation) bool { return o.Role != cluster.RoleStandby })
+	if !asksPrimary || mayHavePrimary || len(found) == 0 || cfg.Witness() {
+		return nil
+	}
+	return []string{"all backends are standbys, so reads wait for a primary, and fail after hold.timeout; if that is their usual state, add the primary to backends, or set balance.consistency: user"}
+}
