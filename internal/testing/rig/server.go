@@ -356,9 +356,15 @@ func (h *Host) QueryApp(ctx context.Context, sql string) (string, error) {
 	return h.query(ctx, pgserver.AppDatabase, sql)
 }
 
+// AppConninfo returns the connection string that QueryApp uses.
+func (h *Host) AppConninfo() string { return h.socketConninfo(pgserver.AppDatabase) }
+
+func (h *Host) socketConninfo(database string) string {
+	return fmt.Sprintf("host=%s port=%d dbname=%s user=%s sslmode=disable", h.SocketDir, ServerPort, database, pgserver.Superuser)
+}
+
 func (h *Host) query(ctx context.Context, database, sql string) (string, error) {
-	conn, err := pgconn.Connect(ctx, fmt.Sprintf("host=%s port=%d dbname=%s user=%s sslmode=disable",
-		h.SocketDir, ServerPort, database, pgserver.Superuser))
+	conn, err := pgconn.Connect(ctx, h.socketConninfo(database))
 	if err != nil {
 		return "", fmt.Errorf("connect to server of %s: %w", h.Name, err)
 	}

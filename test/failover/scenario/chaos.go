@@ -1,12 +1,10 @@
 package scenario
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -38,7 +36,8 @@ import (
 //
 // Rule 21 applies to every round too: no server goes through crash recovery or is rebuilt, unless a fault or a command
 // justifies that for its host. So does rule 25: unless an operator accepts the loss, the rows that an asynchronous
-// failover loses span at most failover.max_loss.
+// failover loses span at most failover.max_loss. So does rule 26: a read through any member, on whichever server, sees every
+// commit that was acknowledged before it was sent, through any member or directly by the primary.
 //
 // If Day is set, three more rules apply:
 //  9. An outside WAL receiver that uses a backend's name confirms no commit, and status reports everything
@@ -62,6 +61,8 @@ type Chaos struct {
 	// DropSegment removes one WAL segment from the archive at the end of a Day run, to prove that the checks
 	// of rules 10 and 11 detect the gap.
 	DropSegment bool
+	// Upgrade is true if the members run the previous release until their first restart.
+	Upgrade bool
 
 	source  *rand.PCG
 	random  *rand.Rand // draws its numbers from source
@@ -70,6 +71,8 @@ type Chaos struct {
 	writers []*ledger.Writer // the writers of all rounds so far
 	lost    map[rowKey]bool  // the rows lost in asynchronous failovers
 	maxLoss time.Duration    // failover.max_loss
+
+	oldMembers []int // process IDs of the members that were started with the previous release
 
 	outsiders outsiders // hosts outside the cluster; used only if Day is set
 	onlyWorks []fault   // the kinds of work that OnlyWorks has selected
@@ -118,6 +121,11 @@ func (c *Chaos) Omit(name string) error {
 
 // Prepare makes the cluster ready for the first round.
 func (c *Chaos) Prepare(ctx context.Context, cluster *rig.Cluster) error {
+	if c.Upgrade {
+		for _, h := range cluster.Hosts {
+			c.oldMembers = append(c.oldMembers, h.MemberProcesses()...)
+		}
+	}
 	if c.plan != nil {
 		if err := c.prepareSite(ctx, cluster); err != nil {
 			return err
@@ -193,7 +201,7 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 		writers, c.writers = append(writers, w), append(c.writers, w)
 		r.wait.Go(func() { w.Run(writing) })
 	}
-	clients, err := c.useRegister(ctx, writing, r, number)
+	register, err := c.useRegister(ctx, writing, r, number)
 	if err != nil {
 		return err
 	}
@@ -203,6 +211,9 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 	// A client that never gets through could violate no rule.
 	if err := awaitEach(ctx, writers); err != nil {
 		return fmt.Errorf("before: %w", err)
+	}
+	if err := register.awaitStart(ctx); err != nil {
+		return fmt.Errorf("before: rule 26: %w", err)
 	}
 	if err := c.awaitReadySlots(ctx, r); err != nil {
 		return fmt.Errorf("before: %w", err)
@@ -249,14 +260,7 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 	}
 	errs := []error{missed, c.keepsRows(ctx, r, writers), oneServerEach(allRows(c.writers)), r.checkEvents(ctx, before, injections)}
 	errs = append(errs, r.violations, r.checkDamage(damage, injections))
-	var history []op
-	for _, client := range clients {
-		history = append(history, client.history...)
-	}
-	if !c.mayLoseRows(r) || len(timelines(writers)) == 1 {
-		errs = append(errs, linearizable(history), readsOwnWrites(history))
-	}
-	return errors.Join(append(errs, answered(history, mended), c.leaksNothing(ctx, r))...)
+	return errors.Join(append(errs, c.checkRegister(ctx, r, register, len(timelines(writers)) > 1, mended), c.leaksNothing(ctx, r))...)
 }
 
 // prepareRound waits for a healthy cluster, and records its roles in r.
@@ -393,36 +397,6 @@ func (r *Run) writeEverywhere(ctx context.Context, number int) []*ledger.Writer 
 		r.wait.Go(func() { w.Run(ctx) })
 	}
 	return all
-}
-
-// useRegister creates a new register (a row that holds a list of words) and starts one client of it for each
-// entry of everywhere.
-func (c *Chaos) useRegister(ctx, writing context.Context, r *Run, number int) ([]*registerClient, error) {
-	// the time keeps the name unique if the round is repeated
-	name := fmt.Sprintf("round %d, %s", number, time.Now().Format(stamp))
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout) // a commit may wait for a standby forever
-	defer cancel()
-	conn, err := pgx.ConnectConfig(ctx, r.ClientConfig(r.VIP, rig.ProxyPort, waitTimeout))
-	if err != nil {
-		return nil, fmt.Errorf("make a register: %w", err)
-	}
-	defer ledger.HangUp(conn)
-	for _, sql := range []string{registers, "INSERT INTO registers VALUES ('" + name + "', '')"} {
-		if _, err := conn.Exec(ctx, sql); err != nil {
-			return nil, fmt.Errorf("make a register: %w", err)
-		}
-	}
-	var all []*registerClient
-	everywhere := r.everywhere()
-	for _, host := range slices.Sorted(maps.Keys(everywhere)) {
-		client := &registerClient{
-			name: cmp.Or(host, "vip"), register: name, config: everywhere[host],
-			random: rand.New(rand.NewPCG(c.random.Uint64(), 0)), inTransactions: c.plan != nil && c.plan.Site[site.Reads] == "prepared-reads",
-		}
-		all = append(all, client)
-		r.wait.Go(func() { client.run(writing) })
-	}
-	return all, nil
 }
 
 // keepsRows checks rule 1: no acknowledged row is lost, and no failed row exists. It also checks that the

@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -22,21 +23,37 @@ const (
 	opReadAnyone        // read the list on the server that pgproxy chooses
 )
 
+// clientPath is the way on which a client reaches the servers.
+type clientPath uint8
+
+const (
+	pathUnset     clientPath = iota
+	pathMember               // through a member
+	pathOldMember            // through a member that may run the previous release, whose default does not promise rule 26
+	pathDirect               // directly to the primary
+)
+
 // op records one statement of a register client. Its times come from the monotonic clock of the test process.
 type op struct {
 	client  string
 	session int // number of the client's connection, counted from 1
+	path    clientPath
 	kind    opKind
+	way     string // the name of the readWay of a freshReader
 	word    string // the appended word, with a trailing space
 	sent    time.Time
 	done    time.Time
 	outcome ledger.Outcome
 	list    string // the list that the server returned
+	route   string // "primary" or "standby" if the client has asked where the read ran
 	err     error
 }
 
 func (o *op) String() string {
 	what := map[opKind]string{opAppend: "append " + o.word, opRead: "read", opReadAnyone: "read anywhere"}[o.kind]
+	if o.way != "" {
+		what = fmt.Sprintf("read (%s) on the %s", o.way, cmp.Or(o.route, "chosen server"))
+	}
 	answer := fmt.Sprint(o.err)
 	if o.outcome == ledger.Acked {
 		answer = "..." + o.list[max(0, len(o.list)-60):]
@@ -153,8 +170,50 @@ func readsOwnWrites(history []op) error {
 	return nil
 }
 
-// answered checks rule 7: after the faults have ended, no statement waits longer than hold.timeout, plus the
-// time that a client needs to detect a dead connection.
+// missesNoCommit checks rule 26: a read on any server begins with every list that the primary had returned to any client
+// before the read was sent. final is the list at the end of the round. It tells which lists a failover has lost; the other
+// rules decide whether it was allowed to. A list that only a standby has shown obliges no other session.
+func missesNoCommit(history []op, final string) error {
+	var commits []*op
+	for i := range history {
+		if o := &history[i]; o.outcome == ledger.Acked && o.kind != opReadAnyone && strings.HasPrefix(final, o.list) {
+			commits = append(commits, o)
+		}
+	}
+	var example string
+	reads, stale := 0, 0
+	for i := range history {
+		read := &history[i]
+		if read.outcome != ledger.Acked || read.kind == opAppend || read.path == pathOldMember {
+			continue
+		}
+		newest := &op{}
+		for _, o := range commits {
+			if o.done.Before(read.sent) && len(o.list) > len(newest.list) {
+				newest = o
+			}
+		}
+		if reads++; !strings.HasPrefix(read.list, newest.list) {
+			stale++
+			example = cmp.Or(example, fmt.Sprintf("\n    %s\n  > %s", newest, read))
+		}
+	}
+	if stale > 0 {
+		return fmt.Errorf("rule 26: %d of %d reads have missed an earlier commit, such as:%s", stale, reads, example)
+	}
+	return nil
+}
+
+// withoutLostDirect removes the acknowledged direct appends that the list final lacks. A primary that is being replaced can
+// acknowledge such commits, because only the members respect the barrier.
+func withoutLostDirect(history []op, final string) []op {
+	return slices.DeleteFunc(history, func(o op) bool {
+		return o.path == pathDirect && o.outcome == ledger.Acked && !strings.HasPrefix(final, o.list)
+	})
+}
+
+// answered checks rule 7: after the faults have ended, no statement waits in pgproxy longer than hold.timeout, plus
+// the time that a client needs to detect a dead connection.
 func answered(history []op, mended time.Time) error {
 	for i := range history {
 		o := &history[i]
@@ -162,7 +221,7 @@ func answered(history []op, mended time.Time) error {
 		if since.Before(mended) {
 			since = mended
 		}
-		if waited := o.done.Sub(since); waited > holdTimeout+detectTime {
+		if waited := o.done.Sub(since); waited > holdTimeout+detectTime && o.path != pathDirect {
 			return fmt.Errorf("rule 7: %w", &late.Error{Bound: holdTimeout + detectTime, Err: fmt.Errorf("answered after %.1f s: %s", waited.Seconds(), o)})
 		}
 	}

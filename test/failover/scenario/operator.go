@@ -12,7 +12,6 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/sleep"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
-	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -121,16 +120,6 @@ func (o *operator) awaitWrites(ctx context.Context, active []injection) error {
 		}
 	}
 	return nil
-}
-
-// lastAcked returns the last row that was acknowledged through the virtual IP.
-func (o *operator) lastAcked() ledger.Row {
-	for _, row := range slices.Backward(o.Writer.Attempts()) {
-		if row.Outcome == ledger.Acked {
-			return row
-		}
-	}
-	return ledger.Row{}
 }
 
 var promoteAdvice = regexp.MustCompile(`pgproxy promote (\w+)( --accept-loss)?`)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -241,6 +242,16 @@ func (r *Run) prepareTable(ctx context.Context) error {
 
 func (r *Run) awaitAcked(ctx context.Context, after time.Time, count int) error {
 	return late.Within(ctx, waitTimeout, func(ctx context.Context) error { return r.Writer.AwaitAcked(ctx, after, count) })
+}
+
+// lastAcked returns the last row that was acknowledged through the virtual IP.
+func (r *Run) lastAcked() ledger.Row {
+	for _, row := range slices.Backward(r.Writer.Attempts()) {
+		if row.Outcome == ledger.Acked {
+			return row
+		}
+	}
+	return ledger.Row{}
 }
 
 // awaitFirstWrite waits until a row that was sent after the failure is acknowledged.
