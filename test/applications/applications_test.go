@@ -135,7 +135,8 @@ func browseThroughSwitchover(t *testing.T, c *rig.Cluster, app application) {
 	}
 }
 
-// checkShare checks the share of the standbys in the reads between two reports.
+// checkShare checks the share of the standbys in the reads between two reports. It includes the series of quick reads, which
+// pgproxy has chosen a standby for, and leaves to the primary only while that is faster.
 func checkShare(t *testing.T, before, after pcp.Routing) {
 	t.Helper()
 	counts := map[string]uint64{}
@@ -149,10 +150,10 @@ func checkShare(t *testing.T, before, after pcp.Routing) {
 	if reads < users*actions {
 		t.Fatalf("pgproxy counted %d reads, want at least %d", reads, users*actions)
 	}
-	share := 100 * counts["standby"] / reads
-	t.Logf("%d %% of the users' %d reads ran on standbys, and %d %% were prepared: %v", share, reads, 100*(after.Prepared-before.Prepared)/reads, counts)
-	if share < 40 {
-		t.Errorf("the standbys got %d %% of the reads, want at least 40 %%", share)
+	share := 100 * (counts["standby"] + counts["series"]) / reads
+	t.Logf("%d %% of the users' %d reads ran on standbys or in a series, and %d %% were prepared: %v", share, reads, 100*(after.Prepared-before.Prepared)/reads, counts)
+	if share < 40 || counts["standby"] == 0 {
+		t.Errorf("the standbys were chosen for %d %% of the reads and ran %d, want at least 40 %% and some", share, counts["standby"])
 	}
 }
 

@@ -290,19 +290,24 @@ func (s *majorSite) failOver(data string) {
 func (s *majorSite) startApplications() (stop func()) {
 	s.t.Helper()
 	const dsn = "host=10.77.0.100 port=9999 user=app dbname=app password=" + password
-	script := filepath.Join(s.t.TempDir(), "script.sql")
-	if err := os.WriteFile(script, []byte("INSERT INTO log VALUES ('pgbench');\nSELECT count(*) FROM log WHERE client = 'JDBC';\n"), 0o600); err != nil {
-		s.t.Fatal(err)
+	const write, read = "INSERT INTO log VALUES ('pgbench');\n", "SELECT count(*) FROM log WHERE client = 'JDBC';\n"
+	program := realOtherVersions() + "/18/bin/pgbench"
+	pgbench := func(script string, args ...string) []string {
+		file := filepath.Join(s.t.TempDir(), "script.sql")
+		if err := os.WriteFile(file, []byte(script), 0o600); err != nil {
+			s.t.Fatal(err)
+		}
+		return append([]string{program, "-n", "-T", "3600", "-R", "5", "-f", file}, args...)
 	}
-	pgbench := []string{realOtherVersions() + "/18/bin/pgbench", "-n", "-T", "3600", "-R", "5", "-f", script}
 	var stops []func()
 	for _, args := range [][]string{
 		{"/usr/bin/python3", "testdata/major/client.py", dsn},
 		{"java", "-Xshare:auto", "-XX:TieredStopAtLevel=1", "-cp", "/usr/share/java/postgresql.jar", "testdata/major/Client.java", "jdbc:postgresql://10.77.0.100:9999/app?user=app&password=" + password},
-		append(pgbench[:len(pgbench):len(pgbench)], "-M", "prepared", "-c", "2", dsn),
-		append(pgbench[:len(pgbench):len(pgbench)], "--connect", dsn),
+		pgbench(write+read, "-M", "prepared", "-c", "2", dsn),
+		pgbench(write+read, "--connect", dsn),
+		pgbench(read, dsn), // Reads wait for the new primary too, so they need the longer limit of an upgrade.
 	} {
-		stops = append(stops, s.startApplication(s.client.Command(s.t.Context(), args[0], args[1:]...), args[0] == pgbench[0]))
+		stops = append(stops, s.startApplication(s.client.Command(s.t.Context(), args[0], args[1:]...), args[0] == program))
 	}
 	return func() {
 		for _, stop := range stops {

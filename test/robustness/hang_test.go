@@ -10,8 +10,8 @@ import (
 )
 
 // TestPrimaryHangs freezes the primary, so that it accepts connections but does not respond. No other server
-// can take over, so its sessions must wait while reads on the standby continue. All sessions must resume when
-// the primary does.
+// can take over, so its sessions must wait. So must reads that a commit could change, while a constant must still come
+// from the standby. All sessions must resume when the primary does.
 func TestPrimaryHangs(t *testing.T) {
 	r := startRig(t, 1, proxytest.Options{})
 	before := r.usage(t)
@@ -33,9 +33,12 @@ func TestPrimaryHangs(t *testing.T) {
 		written <- err
 	}()
 	for range repetitions() {
-		reading.value("/* pgproxy: standby */ SELECT count(*) FROM generate_series(1, 10)")
+		reading.value("/* pgproxy: standby */ SELECT 1")
 	}
+	reading.query("/* pgproxy: standby */ SELECT count(*) FROM t")
 	must(t, r.cluster.Primary().Continue())
+	reading.expect(pgwire.DataRow)
+	reading.expect(pgwire.ReadyForQuery)
 	asking.expect(pgwire.DataRow)
 	asking.expect(pgwire.ReadyForQuery)
 	must(t, <-written)

@@ -82,8 +82,8 @@ var losses = []struct {
 	}},
 }
 
-// TestServers combines every way of losing the primary with every session state. Reads on the standby must
-// continue, and writes must work again when the primary is back.
+// TestServers combines every way of losing the primary with every session state. A read must wait while the
+// primary is down, and reads and writes must work again when it is back.
 func TestServers(t *testing.T) {
 	r := startRig(t, 1, proxytest.Options{})
 	must(t, r.cluster.Primary().Exec(t.Context(), pgtest.AppDatabase, "CREATE TABLE t (v text); ALTER TABLE t OWNER TO app"))
@@ -108,8 +108,7 @@ func TestServers(t *testing.T) {
 			if l.told == "" {
 				l.lose(t, r, all[0].value("SELECT pg_backend_pid()"))
 				if l.down {
-					r.awaitReads(t)
-					must(t, r.cluster.Primary().Start(t.Context()))
+					r.readWaitsForStart(t)
 				}
 				for i := len(all) - 1; i >= 0; i-- { // Check the idle session last, when pgproxy has noticed its loss.
 					r.lost(t, situations[i], all[i], l.told)
@@ -169,14 +168,19 @@ func (r *rig) lost(t *testing.T, s situation, w *wire, told string) {
 	w.exec("INSERT INTO t SELECT 'x' WHERE false")
 }
 
-// awaitReads waits until a new session can read. It is called while the primary is down, when reads of recently
-// written tables wait.
-func (r *rig) awaitReads(t *testing.T) {
+// readWaitsForStart sends a read in a new session while the primary is down, and then starts the primary. The standby cannot
+// prove that it has every commit, so the read must wait until then.
+func (r *rig) readWaitsForStart(t *testing.T) {
 	t.Helper()
-	await.Until(t, "a read succeeds", func(context.Context) error {
-		_, err := r.runOnce(t, "SELECT 1")
-		return err
+	w := r.wire(t)
+	w.query("SELECT count(*) FROM t")
+	await.Until(t, "the read waits for a primary", func(context.Context) error {
+		return await.Equal(r.proxy.Metric(t, "pgproxy_held_clients"), 1)
 	})
+	must(t, r.cluster.Primary().Start(t.Context()))
+	w.expect(pgwire.DataRow)
+	w.expect(pgwire.ReadyForQuery)
+	must(t, w.Close())
 }
 
 // runOnce runs sql in a new session.

@@ -27,9 +27,6 @@ config:
     password_file: monitor.password
   failover:
     mode: external
-  balance:
-    # A client's next connection may reach another pod, which must also show it its own writes.
-    consistency: cluster
 
 # Files from existing Secrets, by file name. They appear in the directory of pgproxy.yaml, so `config` can refer to
 # them by that name.
