@@ -24,10 +24,11 @@ func (c *console) upgradeCommand() *cobra.Command {
 that has a server, and run "sudo pgproxy upgrade prepare VERSION" there.
 
 The command rehearses the upgrade on a copy of the schema, shows its plan with the expected pause,
-and asks for confirmation. Writes then wait while pg_upgrade runs on the primary, and the standbys
-serve reads. Sessions survive as in a switchover. The standbys are rebuilt afterward. Until one of
-them streams, new commits have only one copy and there is no failover. With --link-standby, the
-first standby keeps its table files and needs no copy, but then cannot return to the old version.
+and asks for confirmation. Writes and reads then wait while pg_upgrade runs on the primary, and the
+standbys serve only read-only sessions. Sessions survive as in a switchover. The standbys are
+rebuilt afterward. Until one of them streams, new commits have only one copy and there is no
+failover. With --link-standby, the first standby keeps its table files and needs no copy, but then
+cannot return to the old version.
 
 Any failure before the new version is committed returns to the old one with every commit. That also
 holds after Ctrl-C or a lost connection, because the cluster completes the upgrade by itself.
