@@ -18,6 +18,7 @@ type lastProbe struct {
 	// The Monitor sets the following fields, not the prober.
 	clock    clockRange
 	caughtUp caughtUp // when the standby last had all of the primary's WAL
+	host     hostData
 }
 
 // standby reports whether the probe succeeded and found a standby.
@@ -79,9 +80,10 @@ func (r primaryReference) streamedLSN() cluster.LSN {
 func derive(probes []lastProbe, ref primaryReference, wal *primaryWAL) map[string]cluster.Observation {
 	primaryReady := false
 	var clock clockRange
+	var host hostData
 	for _, s := range probes {
 		if s.obs.Backend == ref.name {
-			clock = s.clock
+			clock, host = s.clock, s.host
 		}
 		if s.obs.Backend == ref.name && s.obs.Ready && s.obs.Role == cluster.RolePrimary {
 			primaryReady = true
@@ -100,7 +102,10 @@ func derive(probes []lastProbe, ref primaryReference, wal *primaryWAL) map[strin
 			o.LagBytes, o.LagSeconds = wal.lagBytes(s), age.Seconds()
 		}
 		if s.standby() && o.NoPositions == "" && ref.info != nil {
-			o.Incompatible = incompatibility(s.info, ref.info)
+			o.Incompatible, o.Host = incompatibility(s.info, ref.info), hostDifference(&s.host, &host)
+			if o.Incompatible == "" && o.Host != nil || o.Incompatible != "" && o.Incompatible == otherResults(s.info, ref.info) {
+				o.DiffersSince = o.At
+			}
 			o.ClockOff = s.clock.mayDifferFrom(clock)
 			if rep := replicaOf(probes, i, ref.info.replicas); rep != nil && primaryReady {
 				o.ReplicaState, o.SyncState = rep.state, rep.syncState
@@ -157,7 +162,7 @@ func syncStandbys(primary string, replicas []replica, probes []lastProbe) []clus
 
 // incompatibility returns the reason why a query could give different results on the standby than on the
 // primary, or "" if it finds none. It compares the timeline, the major version, the collation versions and
-// outputSettings.
+// the settings.
 func incompatibility(standby, primary *serverInfo) string {
 	if primary.noPositions != "" {
 		return "has a primary that provides no WAL positions"
@@ -168,15 +173,15 @@ func incompatibility(standby, primary *serverInfo) string {
 	if a, b := standby.version/10000, primary.version/10000; a != b {
 		return fmt.Sprintf("major version is %d, but the primary's is %d", a, b)
 	}
+	return otherResults(standby, primary)
+}
+
+// otherResults returns the part of incompatibility that lasts until an operator acts: other collation versions or settings.
+func otherResults(standby, primary *serverInfo) string {
 	if standby.collation != primary.collation {
 		return fmt.Sprintf("collation versions are %q, but the primary's are %q", standby.collation, primary.collation)
 	}
-	for i, name := range outputSettings {
-		if a, b := standby.settings[i], primary.settings[i]; a != b {
-			return fmt.Sprintf("%s is %q, but the primary's is %q", name, a, b)
-		}
-	}
-	return ""
+	return differingSettings(standby.settings, primary.settings)
 }
 
 // replicaOf returns the primary's pg_stat_replication row for the standby probes[i], or nil if no row can be

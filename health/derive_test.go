@@ -57,7 +57,7 @@ func TestTrackIsBounded(t *testing.T) {
 
 func TestIncompatible(t *testing.T) {
 	make2 := func(change func(*serverInfo)) *serverInfo {
-		f := &serverInfo{timeline: 1, version: 150018, collation: "libc 2.36", settings: make([]string, len(outputSettings))}
+		f := &serverInfo{timeline: 1, version: 150018, collation: "libc 2.36", settings: map[string]string{"DateStyle": ""}}
 		change(f)
 		return f
 	}
@@ -67,7 +67,7 @@ func TestIncompatible(t *testing.T) {
 		"timeline is 2, but the primary's is 1": make2(func(f *serverInfo) { f.timeline = 2 }),
 		"major version is 16, but the primary's is 15":                          make2(func(f *serverInfo) { f.version = 160000 }),
 		`collation versions are "libc 2.31", but the primary's are "libc 2.36"`: make2(func(f *serverInfo) { f.collation = "libc 2.31" }),
-		`DateStyle is "German", but the primary's is ""`:                        make2(func(f *serverInfo) { f.settings[1] = "German" }),
+		`DateStyle is "German", but the primary's is ""`:                        make2(func(f *serverInfo) { f.settings["DateStyle"] = "German" }),
 	} {
 		if got := incompatibility(f, primary); got != want {
 			t.Errorf("%q, want %q", got, want)

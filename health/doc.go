@@ -8,7 +8,7 @@
 // at the TCP level.
 //
 // The [Monitor] combines the results from different servers into lag, replication state and compatibility
-// with the primary. The cluster state determines which server is the primary, never a probe. While this
+// with the primary (settings.go, hosts.go). The cluster state determines which server is the primary, never a probe. While this
 // member cannot probe the primary, it measures lag against the probes of other members (lag.go). The
 // [Sampler] reads WAL positions on demand, over its own connections, for sessions that need to read their own
 // writes. It closes them when [Sampler.CloseIdle] finds them unused. An address may lead to different servers;
@@ -26,6 +26,7 @@
 //	prober.run               one backend's checks        requests, a timer  the backend is removed
 //	prober.query             one probe                   its prober         it is done or times out
 //	prober.runLogin          one new connection          its prober         it is done, or after 10 s
+//	watchZones               one backend's time zones    probe results      the backend is removed
 //	positionReader.run       one sampler connection      Request, polling   the backend is removed
 //	positionReader.waitIdle  watching that connection    the server         the reader is woken or
 //	                         while it is idle                               the connection closes

@@ -177,9 +177,7 @@ func answers(once bool, tables [][][]byte) func(*pgproto3.Backend) {
 // primaryRows returns a primary's response to executeInfoSQL.
 func primaryRows() [][][]byte {
 	facts := texts("0/3000100", "000000020000000000000003", "", "", "2", "", "77", "150018", "1700000000000000", "16777216", "8192", "ANY 1 (h2, h3)", "", "", "", "")
-	for range outputSettings {
-		facts = append(facts, []byte("x"))
-	}
+	facts = append(facts, texts("4711 1", `{"TimeZone": "UTC"}`)...)
 	facts = append(facts, []byte("1700000000000000"), nil, nil, []byte("97"), []byte("95"), []byte("archive 0/3000000 t"), []byte("read committed"), []byte("1"), []byte("off"), nil, nil, nil)
 	return [][][]byte{facts, texts("h2", "10.0.0.2", "streaming", "sync", "")}
 }

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,6 +51,9 @@ type Monitor struct {
 	watched     watchedSettings
 	// losesPackets is nil unless WatchPackets was called.
 	losesPackets func() (backends []string)
+	// zonesInterval is 0 unless CompareHosts was called.
+	zonesInterval time.Duration
+	samples       zoneSamples
 
 	observations atomic.Pointer[map[string]cluster.Observation]
 
@@ -117,6 +121,7 @@ func (m *Monitor) Configure(cfg Config, backends []Target) error {
 	}
 	m.mu.lastProbes, m.mu.index = probes, index
 	now := derive(probes, m.mu.ref, &m.mu.wal)
+	keepDiffersSince(now, m.Observations())
 	for name := range *m.observations.Swap(&now) {
 		if _, still := now[name]; !still {
 			m.metrics.forget(name)
@@ -144,7 +149,11 @@ func (m *Monitor) Run(ctx context.Context) error {
 	if m.losesPackets != nil {
 		all.Go(func() { m.testPackets(ctx) })
 	}
-	runEach(ctx, (*prober).run, &m.replaced, func() []*prober { return slices.Collect(maps.Values(*m.probers.Load())) })
+	run := func(p *prober, ctx context.Context) {
+		all.Go(func() { m.watchZones(ctx, p) })
+		p.run(ctx)
+	}
+	runEach(ctx, run, &m.replaced, func() []*prober { return slices.Collect(maps.Values(*m.probers.Load())) })
 	return nil
 }
 
@@ -245,7 +254,7 @@ func (m *Monitor) ProbeResults() []cluster.ProbeResult {
 			Seen: s.seen, Alive: o.Alive, Ready: o.Ready, Refused: o.Refused, Failures: o.Failures,
 			Role: o.Role, SystemID: o.SystemID, Timeline: o.Timeline, LSN: o.LSN, LagBytes: o.LagBytes,
 			PostmasterAt: o.PostmasterAt, Streaming: o.Streaming || o.ReplicaState == "streaming",
-			StartsOrStops: o.StartsOrStops, NoPositions: o.NoPositions, Run: o.Run,
+			StartsOrStops: o.StartsOrStops, NoPositions: o.NoPositions, Run: o.Run, HostMismatches: len(o.Host.Mismatches()),
 			SyncState: o.SyncState, SyncNames: o.SyncNames, CommitWaits: o.CommitWaits, LoginRefused: o.LoginRefused, Evidence: probers[o.Backend].evidence(now, s.info),
 		}
 		if o.Err != nil {
@@ -297,7 +306,8 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	}
 	i := m.mu.index[s.obs.Backend]
 	before := m.mu.lastProbes[i]
-	s.clock, s.caughtUp = before.clock, before.caughtUp
+	s.clock, s.caughtUp, s.host = before.clock, before.caughtUp, before.host
+	m.requestZones(p, &s)
 	if s.obs.Ready && before.info != nil && s.info.replayed < before.info.replayed && s.info.server() != before.info.server() {
 		s.caughtUp = caughtUp{} // the address leads to a standby that has less WAL than the last one had
 	}
@@ -325,6 +335,7 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 		_, m.mu.lastProbes[i].caughtUp = m.mu.wal.lag(s)
 	}
 	now := derive(m.mu.lastProbes, m.mu.ref, &m.mu.wal)
+	keepDiffersSince(now, m.Observations())
 	old := *m.observations.Swap(&now)
 	m.metrics.observe(now)
 	m.mu.Unlock()
@@ -340,10 +351,27 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 		m.expectMoves()
 	}
 	for name, o := range now {
-		if was := old[name].Incompatible; o.Incompatible != was && o.Incompatible != "" {
-			m.log.Warn("standby is excluded from reads: its query results could differ from the primary's", "backend", name, "why", o.Incompatible)
-		} else if o.Incompatible != was && o.Ready {
-			m.log.Info("standby is compatible with the primary again and may serve reads", "backend", name)
+		m.noteExclusion(old[name], o, primary)
+	}
+}
+
+// noteExclusion logs a change in the reads that a standby may serve.
+func (m *Monitor) noteExclusion(before, o cluster.Observation, primary string) {
+	switch why := o.Exclusion(); {
+	case why == before.Exclusion():
+	case why != "":
+		m.log.Warn("standby is excluded from reads: its query results could differ from the primary's", "backend", o.Backend, "why", cmp.Or(o.Incompatible, why))
+		if o.Incompatible == "" || o.DiffersSince.IsZero() {
+			return
 		}
+		// One of the probes may predate a reload, or its session may predate an ALTER ROLE or ALTER DATABASE.
+		for _, name := range []string{o.Backend, primary} {
+			if p := (*m.probers.Load())[name]; p != nil {
+				p.nextResult(true)
+				p.request()
+			}
+		}
+	case o.Ready:
+		m.log.Info("standby is compatible with the primary again and may serve reads", "backend", o.Backend)
 	}
 }

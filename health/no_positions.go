@@ -27,14 +27,14 @@ const retryWALEvery = 5 * time.Minute
 // firstQuery prepares and runs the probe statements on a new connection.
 func (p *prober) firstQuery(ctx context.Context, c *pgprobe.Conn, last *serverInfo) (*serverInfo, error) {
 	if last != nil && time.Since(last.refusedAt) < retryWALEvery && p.walOptional() {
-		return queryServerInfo(ctx, c, prepareWithoutWALSQL+p.executeSQL(), last)
+		return queryServerInfo(ctx, c, prepareWithoutWALSQL+p.executeSQL(last), last)
 	}
-	f, err := queryServerInfo(ctx, c, prepareInfoSQL+p.executeSQL(), last)
+	f, err := queryServerInfo(ctx, c, prepareInfoSQL+p.executeSQL(last), last)
 	why := pgprobe.Unavailable(err)
 	if why == "" || !p.walOptional() {
 		return f, err
 	}
-	if f, err = queryServerInfo(ctx, c, prepareWithoutWALSQL+p.executeSQL(), last); err == nil {
+	if f, err = queryServerInfo(ctx, c, prepareWithoutWALSQL+p.executeSQL(last), last); err == nil {
 		f.noPositions, f.refusedAt = cleantext.Message(why), time.Now()
 	}
 	return f, err
@@ -43,18 +43,22 @@ func (p *prober) firstQuery(ctx context.Context, c *pgprobe.Conn, last *serverIn
 // TryProbe logs in to a backend and probes it once, as a Monitor does. If walOptional is true and the probe works
 // only without the WAL functions, noPositions is the server's message about those. ctx must have a deadline.
 func TryProbe(ctx context.Context, conn ConnConfig, backend string, walOptional bool) (noPositions string, err error) {
-	p := prober{walOptional: func() bool { return walOptional }}
-	pg, raw, err := p.connector.connect(ctx, conn.withServerIsolation, backend, loginTimeout)
-	if err != nil {
-		return "", err
-	}
-	c := pgprobe.Keep(pg, raw, nil)
-	defer c.Close()
-	f, err := p.firstQuery(ctx, c, nil)
+	f, err := probeOnce(ctx, conn, backend, walOptional)
 	if err != nil {
 		return "", err
 	}
 	return f.noPositions, nil
+}
+
+func probeOnce(ctx context.Context, conn ConnConfig, backend string, walOptional bool) (*serverInfo, error) {
+	p := prober{walOptional: func() bool { return walOptional }}
+	pg, raw, err := p.connector.connect(ctx, conn.withServerIsolation, backend, loginTimeout)
+	if err != nil {
+		return nil, err
+	}
+	c := pgprobe.Keep(pg, raw, nil)
+	defer c.Close()
+	return p.firstQuery(ctx, c, nil)
 }
 
 // skip sets whether the sampler leaves out a backend, because its samples would fail.

@@ -33,7 +33,7 @@ type world struct {
 	}
 }
 
-func newWorld(t *testing.T, standbys int) *world {
+func newWorld(t *testing.T, standbys int, changes ...func(*Monitor)) *world {
 	w := &world{t: t, pg: pgtest.StartCluster(t, pgtest.Options{Standbys: standbys})}
 	w.mu.primary, w.mu.timeline = "h1", 1
 	w.exec("h1", "GRANT pg_monitor TO "+pgtest.MonitorUser)
@@ -53,6 +53,9 @@ func newWorld(t *testing.T, standbys int) *world {
 		t.Fatal(err)
 	}
 	w.Monitor = m
+	for _, change := range changes {
+		change(m)
+	}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- m.Run(ctx) }()
@@ -381,7 +384,9 @@ func TestSampleForgets(t *testing.T) {
 // TestConfigVersion checks that a probe shows a reload, even if the monitor role may not read its time.
 func TestConfigVersion(t *testing.T) {
 	pg := pgtest.StartCluster(t, pgtest.Options{}).Primary()
-	conn := ConnConfig(func(string) (*pgconn.Config, error) { return pgconn.ParseConfig(pg.DSN("postgres", pgtest.MonitorUser)) })
+	conn := ConnConfig(func(string) (*pgconn.Config, error) {
+		return pgconn.ParseConfig(pg.DSN("postgres", pgtest.MonitorUser))
+	})
 	version := func(ctx context.Context) string {
 		p := prober{walOptional: func() bool { return false }}
 		session, raw, err := p.connector.connect(ctx, conn, "h1", loginTimeout)

@@ -49,6 +49,8 @@ type prober struct {
 	stats     atomic.Pointer[Stats]
 	retained  atomic.Pointer[pgprobe.Conn] // connection for the next probe; if nil, the probe logs in
 	ended     chan struct{}                // closed when run has returned
+	// zonesWanted requests a reading of the time zones, and carries the result of listedZones; capacity 1.
+	zonesWanted chan *zoneRules
 
 	base    context.Context // run's context, so that a login can outlive its probe
 	queries sync.WaitGroup  // tracks the goroutines of probes and logins
@@ -107,6 +109,7 @@ func newProber(t Target, cfg *atomic.Pointer[Config], conn ConnConfig, log *slog
 		target: t, cfg: cfg, conn: conn, log: log.With("backend", t.Name), post: post, members: members,
 		connector: connector{purpose: "a health check", log: log},
 		requested: make(chan struct{}, 1), ended: make(chan struct{}), outcomes: make(chan outcome, maxConcurrentProbes),
+		zonesWanted: make(chan *zoneRules, 1),
 	}
 	p.mu.loginRequestedAt = time.Now()
 	p.stats.Store(&Stats{})
@@ -319,7 +322,7 @@ func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (
 		c.Remind()
 	} else if c != nil {
 		var err error
-		if kept, err = queryServerInfo(ctx, c, p.executeSQL(), last); err == nil && !forceLogin || ctx.Err() != nil {
+		if kept, err = queryServerInfo(ctx, c, p.executeSQL(last), last); err == nil && !forceLogin || ctx.Err() != nil {
 			return kept, err
 		}
 	}
@@ -335,7 +338,7 @@ func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (
 }
 
 // executeSQL returns the statements that each probe runs.
-func (p *prober) executeSQL() string { return p.watched.sql() + executeInfoSQL }
+func (p *prober) executeSQL(last *serverInfo) string { return p.watched.sql() + executeInfoSQL(last) }
 
 // startingOrStopping reports whether the server rejected a login because it is starting up or shutting down
 // (SQLSTATE 57P03).

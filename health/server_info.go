@@ -3,6 +3,7 @@ package health
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -15,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/postgres/keepalive"
 	"github.com/pgproxy/pgproxy/internal/postgres/libpq"
 	"github.com/pgproxy/pgproxy/internal/postgres/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/postgres/sqlquote"
 )
 
 // serverInfo is the result of the probe query on one server. It is immutable.
@@ -42,7 +44,6 @@ type serverInfo struct {
 	syncNames          string   // synchronous_standby_names; set only for a primary
 	waitingCommits     []string // "pid/xid" of each commit that waits for a synchronous standby
 	commitStillWaiting bool     // true if one of waitingCommits was also waiting at the previous probe
-	settings           []string // values of outputSettings
 	isolation          string   // default_transaction_isolation
 	emptySettings      []string // see cluster.Observation.EmptySettings
 	lockWaiters        []uint32 // see cluster.Observation.LockWaiters
@@ -54,6 +55,9 @@ type serverInfo struct {
 	// configVersion and defaultsToReadOnly are described at cluster.Observation.
 	configVersion      string
 	defaultsToReadOnly bool
+	// settings has the values that are compared between servers (settings.go). They are current while settingsStamp stays the same.
+	settings      map[string]string
+	settingsStamp string
 	// clock is the server's time in microseconds since 1970, read between queriedAt and respondedAt. It is 0
 	// if unknown.
 	clock                  int64
@@ -83,20 +87,11 @@ type replica struct {
 // synchronous reports whether this replica's acknowledgments count toward synchronous commits.
 func (r *replica) synchronous() bool { return r.syncState == "sync" || r.syncState == "quorum" }
 
-// outputSettings are the settings that are compared between servers because they affect query results. A
-// standby serves reads only if it has the same values as the primary.
-var outputSettings = []string{
-	"server_encoding", "DateStyle", "IntervalStyle", "TimeZone", "timezone_abbreviations",
-	"extra_float_digits", "bytea_output", "xmlbinary", "xmloption",
-	"lc_messages", "lc_monetary", "lc_numeric", "lc_time",
-	"standard_conforming_strings", "backslash_quote", "escape_string_warning", "array_nulls",
-	"transform_null_equals", "quote_all_identifiers", "default_text_search_config", "search_path",
-	"row_security", "gin_fuzzy_search_limit", "client_min_messages", "integer_datetimes",
-}
-
-// executeInfoSQL runs the two probe statements in one round trip. They are prepared at login, which cuts the
+// executeInfoSQL returns the two probe statements, for one round trip. They are prepared at login, which cuts the
 // cost of each later probe from 1.2 ms to 0.25 ms.
-const executeInfoSQL = "EXECUTE facts; EXECUTE replicas"
+func executeInfoSQL(last *serverInfo) string {
+	return "EXECUTE facts(" + sqlquote.ASCIILiteral(cmp.Or(last, new(serverInfo)).settingsStamp) + "); EXECUTE replicas"
+}
 
 // prepareInfoSQL prepares the probe statements. It is sent before executeInfoSQL, in the same query string.
 //
@@ -118,7 +113,7 @@ PREPARE replicas AS SELECT r.application_name, host(r.client_addr), r.state, r.s
 // prepareFactsSQL returns the first probe statement. wal maps each column that needs a WAL function, or that serves
 // only to compare standbys with their primary.
 func prepareFactsSQL(wal func(column string) string) string {
-	return `PREPARE facts AS SELECT
+	return `PREPARE facts(text) AS SELECT
 	` + wal(`CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END`) + `,
 	` + wal(`CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END`) + `,
 	` + wal(`pg_last_wal_replay_lsn()`) + `,
@@ -139,8 +134,9 @@ func prepareFactsSQL(wal func(column string) string) string {
 			WHERE collprovider = 'c' AND collcollate <> 'C' AND collcollate <> 'POSIX' AND collcollate NOT LIKE 'C.%'
 			ORDER BY oid LIMIT 1),
 		(SELECT 'icu ' || pg_collation_actual_version(oid) FROM pg_collation
-			WHERE collprovider = 'i' AND collname = 'und-x-icu' LIMIT 1))`) +
-		settingColumns() + `,
+			WHERE collprovider = 'i' AND collname = 'und-x-icu' LIMIT 1))`) + `,
+	` + wal(settingsStampSQL) + `,
+	` + wal(settingsSQL) + `,
 	(extract(epoch FROM clock_timestamp()) * 1000000)::bigint,
 	CASE WHEN NOT pg_is_in_recovery() AND current_setting('synchronous_standby_names') <> '' THEN
 		(SELECT string_agg(pid || '/' || coalesce(backend_xid::text, ''), ' ') FROM pg_stat_activity WHERE wait_event = 'SyncRep') END,
@@ -176,15 +172,6 @@ const standbyTimeline = `COALESCE((SELECT received_tli FROM pg_stat_wal_receiver
 		GREATEST((SELECT timeline_id FROM pg_control_checkpoint()),
 			(SELECT min_recovery_end_timeline FROM pg_control_recovery())))`
 
-func settingColumns() string {
-	var b strings.Builder
-	for _, name := range outputSettings {
-		// The second argument (missing_ok) makes a setting that this server version does not have yield NULL.
-		fmt.Fprintf(&b, ",\n\tcurrent_setting('%s', true)", name)
-	}
-	return b.String()
-}
-
 // queryServerInfo runs query, which must end with executeInfoSQL, and parses the results. last is the
 // previous result from the same server, or nil.
 func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last *serverInfo) (*serverInfo, error) {
@@ -193,7 +180,7 @@ func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last
 	results, err := conn.Exec(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "+query)
 	answered := time.Now()
 	if strings.Contains(pgprobe.Unavailable(err), "pg_conf_load_time") && strings.Contains(query, keepalive.LoadedSQL) {
-		return queryServerInfo(ctx, conn, "DEALLOCATE ALL; "+strings.Replace(query, keepalive.LoadedSQL, reportedValuesSQL, 1), last)
+		return queryServerInfo(ctx, conn, "DEALLOCATE ALL; "+strings.ReplaceAll(query, keepalive.LoadedSQL, reportedValuesSQL), last)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("query health: %w", err)
@@ -219,6 +206,9 @@ func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last
 	}
 	if addr, err := netip.ParseAddrPort(conn.RemoteAddr().String()); err == nil {
 		f.remote = addr.Addr().Unmap()
+	}
+	if last != nil && f.settings == nil {
+		f.settings = last.settings
 	}
 	if last != nil && f.noPositions != "" {
 		f.noPositions, f.refusedAt = cmp.Or(last.noPositions, f.noPositions), last.refusedAt
@@ -249,8 +239,11 @@ func parseServerInfo(r *row) *serverInfo {
 	f.slot = r.text()
 	f.appName = libpq.ReceiverName(r.text())
 	f.collation = r.text()
-	for range outputSettings {
-		f.settings = append(f.settings, r.text())
+	f.settingsStamp = r.text()
+	if settings := r.text(); settings != "" {
+		// A value need not be valid UTF-8. It is then compared with replacement characters.
+		r.fail(json.Unmarshal([]byte(settings), &f.settings))
+		dropHarmlessPreloads(f.settings)
 	}
 	f.clock = r.int()
 	f.waitingCommits = strings.Fields(r.text())

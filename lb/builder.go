@@ -30,6 +30,7 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 			userFunctions: make(map[string][]int32), triggers: make(map[string][]int32), procs: make(map[string][]int32),
 			relations: make(map[string][]int32), types: make(map[string][]int32), transitionTables: make(map[string]bool),
 			attributes: make(map[string][]int32), reports: make(map[string][]int32), guards: make(map[int32][]int32), overloads: make(map[string][]int32), builtins: builtins,
+			zonedColumns: make(map[string]bool),
 		},
 		pathDependent: typed,
 		function:      make(map[uint32]int32), relation: make(map[uint32]int32), typ: make(map[uint32]int32),
@@ -126,6 +127,9 @@ func (b *graphBuilder) declare(o *object) {
 		row := b.addNode("")
 		b.typ[o.rowType], b.typ[o.arrayType] = row, row
 		b.types[o.name] = append(b.types[o.name], row)
+		if o.zonedColumns != "" {
+			b.declareZonedColumns(o, read, row)
+		}
 		if o.composite {
 			return
 		}
@@ -161,6 +165,18 @@ func (b *graphBuilder) declare(o *object) {
 		}
 	default:
 		// Objects of other kinds get their edges later, in connect, and need no registration here.
+	}
+}
+
+// declareZonedColumns records the columns of one of zonedTypes. read and row are the nodes of the relation o and of its row type.
+func (b *graphBuilder) declareZonedColumns(o *object, read, row int32) {
+	b.nodes[read].facts |= factZonedRows
+	b.nodes[row].facts |= factAnyZone // a cast to the row type may parse a string from a table
+	if !ascii(o.zonedColumns) {       // a client may spell the name in another encoding
+		b.nodes[read].facts |= factZonedColumn
+	}
+	for name := range strings.SplitSeq(strings.TrimSuffix(o.zonedColumns, "\x01"), "\x01") {
+		b.zonedColumns[name] = true
 	}
 }
 
@@ -319,7 +335,7 @@ func (b *graphBuilder) connectFunction(o *object) {
 			}
 		}
 		f := extensionFacts(o)
-		node.facts |= f.facts
+		node.facts |= f.facts | o.uses.facts&factsOfHost
 		if f.setting != "" {
 			details.settings = append(details.settings, f.setting)
 			b.settings = append(b.settings, f.setting)

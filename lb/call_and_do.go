@@ -62,6 +62,7 @@ func (p *classification) do(st statement) {
 // addRoutine adds the facts and effects of a procedure or DO block that the statement runs.
 func (p *classification) addRoutine(u *uses) {
 	done := p.follow(u, false)
+	done.facts |= factsOfHost // the routine's columns and constants are not examined
 	p.effects |= done.facts.effects()
 	p.proof.add(&done)
 }

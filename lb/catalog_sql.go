@@ -39,6 +39,8 @@ UNION ALL SELECT 'a', a.attrelid, a.attnum, a.xmin, a.attrelid,
     CASE WHEN t.typcategory = 'A' AND t.typtype <> 'd' THEN t.typelem ELSE t.oid END
     FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
     WHERE t.oid >= 16384 AND a.attnum > 0 AND NOT a.attisdropped AND a.attrelid >= 16384
+UNION ALL SELECT 'z', attrelid, attnum, xmin, attrelid, 0 FROM pg_attribute
+    WHERE attrelid >= 16384 AND attnum > 0 AND atttypid IN (` + zonedTypes + `)
 UNION ALL SELECT 'e', d.objid, 0, d.xmin, 0, d.refobjid
     FROM pg_extension e JOIN pg_depend d ON d.refclassid = 'pg_extension'::regclass AND d.refobjid = e.oid
     WHERE d.classid = 'pg_proc'::regclass AND d.deptype = 'e'
@@ -46,7 +48,7 @@ UNION ALL SELECT 'x', oid, 0, xmin, 0, 0 FROM pg_extension`
 
 // ListedRow is one result row of ListQuery. It identifies a system catalog row and its version. For
 // inheritance, columns and extension membership it holds all the data that is needed, so those rows are not
-// fetched with RowsQuery.
+// fetched with RowsQuery. A row of kind z is a column of one of zonedTypes, and counts as part of its relation's row.
 type ListedRow struct {
 	Kind    string // letter that identifies the system catalog
 	OID     uint32
@@ -95,7 +97,7 @@ FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang JOIN pg_type t ON t.oid =
     JOIN pg_namespace n ON n.oid = p.pronamespace WHERE p.oid`,
 
 	// For a relation, Refs holds the row type and its array type. Texts holds relkind, relpersistence,
-	// relrowsecurity, the schema of a view, and keyedTable.indexes.
+	// relrowsecurity, the schema of a view, keyedTable.indexes and object.zonedColumns.
 	'r': `SELECT oid, relnamespace, relname::text, ARRAY[reltype, coalesce((SELECT t.typarray FROM pg_type t WHERE t.oid = reltype), 0)],
     ARRAY[relkind::text, relpersistence::text, relrowsecurity::text, CASE WHEN relkind = 'v' THEN relnamespace::regnamespace::text ELSE '' END,
           coalesce(CASE WHEN relkind = 'r' AND relhasindex AND NOT relrowsecurity AND NOT relhasrules THEN (
@@ -103,7 +105,9 @@ FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang JOIN pg_type t ON t.oid =
                   CASE WHEN indisunique AND indisvalid AND indimmediate AND indpred IS NULL AND indexprs IS NULL THEN 'u' ELSE 'i' END,
                   (SELECT string_agg(chr(9) || attname, '' ORDER BY attnum) FROM pg_attribute
                    WHERE attrelid = indrelid AND attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1]))), chr(10) ORDER BY indexrelid)
-              FROM pg_index WHERE indrelid = c.oid HAVING bool_or(indisunique)) END, '')]
+              FROM pg_index WHERE indrelid = c.oid HAVING bool_or(indisunique)) END, ''),
+          (SELECT coalesce(string_agg(attname || chr(1), '' ORDER BY attnum), '') FROM pg_attribute
+           WHERE attrelid = c.oid AND attnum > 0 AND atttypid IN (` + zonedTypes + `))]
 FROM pg_class c WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND oid >= 16384 AND oid`,
 
 	// For a type, Refs holds the array type, the base type, the element type and the I/O functions. The

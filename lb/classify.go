@@ -306,12 +306,18 @@ func (p *classification) scan(st statement, queries bool) scan {
 		if p.cat.closure.looksUpConstant(st, &u) {
 			proven.facts |= factFolds
 		}
+		if proven.facts&factZonedRows != 0 && p.cat.closure.usesZonedColumn(st, &u, p.budget) {
+			proven.facts |= factZonedColumn
+		}
 		s.addProof(&proven)
 		p.proof.add(&proven)
 	}
 	p.effects |= s.effects
 	p.evaluates = true
 	p.unknown = p.unknown || s.unknown != "" || p.cat == nil
+	if s.unknown != "" {
+		p.facts |= factsOfHost
+	}
 	if s.unknown != "" && !p.standbyHint {
 		p.effects |= EffectMayChangeState
 	}

@@ -78,6 +78,8 @@ type graph struct {
 	spellings spellings
 
 	keyedTables []keyedTable // sorted by node
+	// zonedColumns has the names of the columns of one of zonedTypes, in any relation.
+	zonedColumns map[string]bool
 }
 
 // at returns node number n. Negative numbers refer to built-in functions.

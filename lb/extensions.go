@@ -187,6 +187,8 @@ func extensionFacts(o *object) extensionFunction {
 		}
 	case ext == "sslinfo":
 		f.facts |= factPrimary
+	case ext == "unaccent":
+		f.facts |= factDictionary
 	}
 	return f
 }

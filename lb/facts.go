@@ -84,6 +84,14 @@ const (
 	factLocks
 	// factPartitions means that the code reads a partitioned table.
 	factPartitions
+	// factSessionZone, factAnyZone and factDictionary mean that the code may use this HostData.
+	factSessionZone
+	factAnyZone
+	factDictionary
+	// factZonedRows means that the code reads a table with a column of one of zonedTypes. factZonedColumn means that it may
+	// use such a column.
+	factZonedRows
+	factZonedColumn
 )
 
 // factsOfRelativeTime are the facts of a string constant such as 'now', which the parser turns into a fixed time.

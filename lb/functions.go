@@ -29,7 +29,7 @@ var settingFunctions = set(`current_setting current_schema current_schemas`)
 
 // builtinFacts returns what a built-in function may do, judging by its name and volatility.
 func builtinFacts(name string, volatile bool) facts {
-	var f facts
+	f := builtinHostFacts(name)
 	effects, differing := serverDependent(name)
 	if differing {
 		f |= factPrimary

@@ -187,6 +187,8 @@ type Verdict struct {
 	Partitions bool
 	// Keyed is true if the query is a read by a unique key, whose plan is the same for all values (keyed.go).
 	Keyed bool
+	// HostData is the data of the server's host that the result may depend on.
+	HostData HostData
 	// NeedsTx is true if the query may open a cursor through a function, or calls one in balance.read_functions. Its
 	// effect inside a transaction is then not proven to be the same as outside.
 	NeedsTx bool

@@ -31,6 +31,7 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 		case !t.ident():
 			continue
 		}
+		u.facts |= ts.hostFacts(i)
 		if t.kind == kindWord {
 			if op, ok := operatorsOf[t.text]; ok {
 				u.operators = append(u.operators, op)
@@ -92,6 +93,9 @@ func (u *uses) operator(ts statement, i int) int {
 	}
 	if !ts.at(start-1).self(':') || string(run) != "=" { // := is an assignment
 		u.operators = append(u.operators, string(run))
+	}
+	if strings.Contains(string(run), "@@") { // it converts text to tsvector and tsquery
+		u.facts |= factDictionary
 	}
 	if ts.inUserSchema(start) && ts.at(ts.nameStart(start)-2).is("operator") {
 		u.qualified = append(u.qualified, string(run))

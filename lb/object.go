@@ -45,6 +45,7 @@ type object struct {
 	rowType      uint32
 	arrayType    uint32 // also set for objectType
 	composite    bool   // the relation is only a composite type
+	zonedColumns string // names of the columns of one of zonedTypes, each followed by the byte 1
 
 	// when is the set of commands on the relation that evaluate this default, check, index, policy, trigger
 	// or rule.

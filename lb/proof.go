@@ -133,7 +133,10 @@ func (v *Verdict) conclude(p *proof) {
 	v.MovesMeaning, v.SetsIndirectly = f&factMovesMeaning != 0, f&factSets != 0
 	v.ReadsSetting, v.settingsRead = f&factCurrentSetting != 0, compactReads(p.settingsRead)
 	v.Writes.Shared = f&factShared != 0
-	if !p.complete || v.Unknown {
+	if v.HostData = f.hostData(); !p.complete || v.Unknown {
+		if v.Evaluates {
+			v.HostData = AllHostData
+		}
 		return
 	}
 	v.OnlySettings = v.Asks && f&(factPins|factUnknown) == 0

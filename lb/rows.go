@@ -36,7 +36,7 @@ func parse(kind byte, row *Row) []*object {
 		o.kind, o.schema, o.rowType, o.arrayType = objectRelation, row.Of, ref(0), ref(1)
 		o.materialized, o.partitioned = text(0) == "m", text(0) == "p"
 		o.rowSecurity, o.composite = text(2) == "true", text(0) == "c"
-		o.report, o.indexes = reportSchema(text(3)), text(4)
+		o.report, o.indexes, o.zonedColumns = reportSchema(text(3)), text(4), text(5)
 		switch {
 		case text(0) == "S":
 			o.why = aSequence
@@ -47,7 +47,7 @@ func parse(kind byte, row *Row) []*object {
 		}
 	case 't':
 		o.kind, o.schema, o.arrayType = objectType, row.Of, ref(0)
-		o.uses.types = []uint32{ref(1), ref(2)}
+		o.uses.types, o.uses.facts = []uint32{ref(1), ref(2)}, typeFacts(ref(1), ref(2))
 		for _, f := range row.Refs[3:] {
 			o.uses.function(f)
 		}
@@ -60,8 +60,11 @@ func parse(kind byte, row *Row) []*object {
 		o.uses.function(ref(0))
 	case 'd':
 		o.kind, o.when = objectPart, onInsert
-		if text(0) != "" { // A generated column is computed on writes, and since PostgreSQL 18 possibly on reads.
-			o.when = onInsert | onUpdate | onRead
+		if text(0) != "" { // A generated column is computed on writes. A virtual one is also computed on reads.
+			o.when |= onUpdate
+		}
+		if text(0) == "v" {
+			o.when |= onRead
 		}
 		trees(text(1))
 	case 'k':
@@ -157,6 +160,7 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 	}
 	defaults := readTree(text(9))
 	o.uses.union(&defaults)
+	o.uses.facts |= typeFacts(types...)
 	for _, t := range types {
 		if t >= firstUserOID {
 			o.uses.types = append(o.uses.types, t)

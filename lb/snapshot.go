@@ -75,9 +75,13 @@ func (s *Snapshot) List(listed []ListedRow) []Missing {
 	s.listing = s.builtinListing(listed)
 	s.builtins = s.Builtins.byListing.get(s.listing)
 	relations := make(map[uint32]bool)
+	zoned := make(map[uint32]uint32) // sum of the versions of each relation's rows of kind z
 	for i := range listed {
-		if listed[i].Kind == "r" {
-			relations[listed[i].OID] = true
+		switch l := &listed[i]; l.Kind {
+		case "r":
+			relations[l.OID] = true
+		case "z":
+			zoned[l.Of] += l.Version*31 + uint32(l.Sub)
 		}
 	}
 	rows := make(map[rowKey]*snapshotRow, len(s.rows))
@@ -85,7 +89,7 @@ func (s *Snapshot) List(listed []ListedRow) []Missing {
 	count := make(map[byte]int)
 	for i := range listed {
 		l := &listed[i]
-		if l.Kind == "" || l.Of != 0 && !relations[l.Of] {
+		if l.Kind == "" || l.Kind == "z" || l.Of != 0 && !relations[l.Of] {
 			continue // the row belongs to an unlisted relation, such as a temporary table
 		}
 		k := rowKey{l.Kind[0], l.OID, l.Sub}
@@ -93,9 +97,12 @@ func (s *Snapshot) List(listed []ListedRow) []Missing {
 		if k.builtin() && s.builtins != nil {
 			continue
 		}
-		r := s.rows[k]
-		if r == nil || !r.read || r.version != l.Version {
-			r = &snapshotRow{version: l.Version}
+		r, version := s.rows[k], l.Version
+		if k.kind == 'r' {
+			version += zoned[l.OID]
+		}
+		if r == nil || !r.read || r.version != version {
+			r = &snapshotRow{version: version}
 			switch k.kind {
 			case 'h':
 				r.objects = []*object{{kind: objectInheritance, of: l.Of, to: l.To}}

@@ -152,6 +152,7 @@ func (p *classification) copy(st statement) {
 		p.query(inner)
 	case st.at(to).is("to") && client:
 		p.table(st.part(source, to))
+		p.facts |= factZonedColumn
 	default:
 		p.markNotRead("COPY to a file or program")
 		p.facts |= factEscapesReadOnly
@@ -214,7 +215,7 @@ func (p *classification) execute(st statement) {
 	p.effects |= EffectExecute
 	p.name = st.at(1).name()
 	p.executes = []string{p.name}
-	p.facts |= factClock // the prepared statement may read the clock
+	p.facts |= factClock | factsOfHost // the prepared statement may use these
 	if p.cat != nil && p.cat.closure.anyAsks {
 		// the prepared statement may call any function that changes the session
 		p.facts |= factAsks | factPins | factAsksAll | p.cat.closure.unknownNameFacts&factLocks

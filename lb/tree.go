@@ -58,6 +58,20 @@ func (u *uses) field(name, value, text string, i int) {
 		u.operatorOIDs = appendList(u.operatorOIDs, text[i:])
 	case "funccoltypes", "coltypes": // the types in a column definition list, as in AS x (a t)
 		u.types = appendList(u.types, text[i:])
+		list, _, _ := strings.Cut(text[i:], ")")
+		for word := range strings.FieldsSeq(list) {
+			u.facts |= typeFacts(number(word))
+		}
+	case "vartype", "funcresulttype", "opresulttype", "paramtype":
+		if ZonedType(number(value)) {
+			u.facts |= factSessionZone
+		}
+	case "varattno":
+		if strings.HasPrefix(value, "0 ") { // the whole row
+			u.facts |= factZonedColumn
+		}
+	case "typid": // the RETURNING clause of an SQL/JSON function
+		u.facts |= typeFacts(number(value))
 	case "relid":
 		if oid := number(value); oid >= firstUserOID {
 			u.relations = append(u.relations, oid)
@@ -69,6 +83,10 @@ func (u *uses) field(name, value, text string, i int) {
 		// constant counts too, because one such as NULL::t can tell a function which type of value to create.
 		if oid := number(value); oid >= firstUserOID {
 			u.types = append(u.types, oid)
+		} else if name == "resulttype" { // the coercion may parse a string from a table
+			u.facts |= typeFacts(oid)
+		} else if ZonedType(oid) {
+			u.facts |= factSessionZone
 		}
 	case "constvalue": // the constant may be a string such as 'now' that is cast to a time at run time
 		if strings.HasPrefix(value, "<>") {

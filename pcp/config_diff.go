@@ -216,7 +216,15 @@ func (d *Deps) switchoverChanges(ctx context.Context, target string, restarted b
 		missing := map[bool]string{true: from.Agent, false: to.Agent}[before == nil]
 		return []string{fmt.Sprintf("the settings of %s and %s were not compared (%s: %s)", from.Name, to.Name, missing, unknown[missing])}
 	}
-	return serverChanges(from.Name, to.Name, before, after, restarted)
+	lines = serverChanges(from.Name, to.Name, before, after, restarted)
+	// serverChanges has a missing file.
+	items := slices.DeleteFunc(d.Observations()[to.Name].Host.Items(), func(i cluster.HostItem) bool {
+		return i.PrimaryLacks || i.StandbyLacks && i.Kind == cluster.ItemDictionary
+	})
+	if len(items) > 0 {
+		lines = append(lines, fmt.Sprintf("the host of %s differs: %s", to.Name, cluster.DescribeItems(items)))
+	}
+	return lines
 }
 
 // serverChanges is like switchoverChanges, for the configurations of the primary from and the standby to.

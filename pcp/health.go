@@ -1,6 +1,7 @@
 package pcp
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -19,7 +20,7 @@ type Health struct {
 	Timeline *uint32 `json:"timeline"`
 	LSN      *string `json:"lsn"`
 	// Warning explains why query results on this server could differ from the primary's. Such a server
-	// receives no reads.
+	// receives no reads, or none that may use what differs on its host.
 	Warning  string     `json:"warning"`
 	Failures int        `json:"failures"` // consecutive probes without a response
 	At       *time.Time `json:"at"`       // end of the last probe; null before the first one
@@ -65,7 +66,7 @@ func healthOf(n Node, o cluster.Observation, checks Checks, local *cluster.Local
 		Name: n.Name, Address: n.Address, Status: n.Status, Role: cluster.RoleUnknown.String(), Checks: checks,
 	}
 	if o.Address == n.Address && !o.At.IsZero() {
-		h.Alive, h.Ready, h.Failures, h.Warning = o.Alive, o.Ready, o.Failures, o.Incompatible
+		h.Alive, h.Ready, h.Failures, h.Warning = o.Alive, o.Ready, o.Failures, cmp.Or(o.Incompatible, o.Exclusion())
 		at, took := o.At.UTC(), o.ProbeDuration.Seconds()
 		h.At, h.Took, h.Error = &at, &took, o.Failure()
 		if o.Ready {

@@ -70,13 +70,16 @@ func (s *clientSession) readOnlyStandbys(r *upstream.Routing) []lb.Candidate {
 	if r == nil {
 		return nil
 	}
-	if r.PrimaryWeight == 0 || len(r.WeightedReadOnly) == len(r.ReadOnlyStandbys) {
-		return r.ReadOnlyStandbys
+	all := r.ReadOnlyStandbys
+	if r.PrimaryWeight != 0 && len(r.WeightedReadOnly) != len(all) {
+		if cfg := s.upstream.server.cfg.Load(); !cfg.standbysOnly(s.client) && cfg.readAddress(s.client) == nil {
+			all = r.WeightedReadOnly
+		}
 	}
-	if cfg := s.upstream.server.cfg.Load(); cfg.standbysOnly(s.client) || cfg.readAddress(s.client) != nil {
-		return r.ReadOnlyStandbys
+	if r.Hosts != nil {
+		return s.withFittingHosts(all, r.Hosts)
 	}
-	return r.WeightedReadOnly
+	return all
 }
 
 func hasStandby(standbys []lb.Candidate, name string) bool {

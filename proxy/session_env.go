@@ -49,6 +49,7 @@ type sessionEnv struct {
 	fresh              *freshReads // nil until a read must wait for all commits
 
 	prepare prepareState
+	hostUse *hostUse // nil unless a read-only session has run a statement while a host differed
 
 	catalogWait *readOnlyWait     // nil unless a read-only session is waiting for a catalog reload
 	exports     *upstream.Exports // nil unless the open transaction has exported a snapshot
@@ -196,6 +197,14 @@ func (e *sessionEnv) ClockOff(standby string) bool {
 	off := func(c lb.Candidate) bool { return c.Name == standby && c.ClockOff }
 	return r != nil && e.cluster.Availability() == upstream.PrimaryOpen &&
 		(slices.ContainsFunc(r.Standbys, off) || slices.ContainsFunc(r.FarStandbys, off))
+}
+
+// HostDifferences implements core.Env.
+func (e *sessionEnv) HostDifferences() lb.HostDifferences {
+	if r := e.cluster.Routing.Load(); r != nil {
+		return r.Hosts
+	}
+	return nil
 }
 
 // NoteWrites records a completed write, both as the user's last write and for the given tables. It does

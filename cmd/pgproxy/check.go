@@ -55,7 +55,8 @@ also warns about missing setup on the servers and in the databases in use.
 Use --servers to log in to every server as the monitor role, run the health check, and check the
 version and the role's privileges. It then tries the logins whose passwords pgproxy stores: those
 of the routes with a fixed role, of auth.password_file and of auth.user_file. If the file has an
-agent section, it also checks the prerequisites for a failover, in every failover.mode. It warns
+agent section, it also checks the prerequisites for a failover, in every failover.mode. It names
+each standby whose settings, collations or time zones exclude it from reads. It warns
 if reads are balanced to a standby without hot_standby_feedback, and if pgproxy admits clients that
 a server on this host refuses. For that, the user must be able to read the server's pg_hba.conf.
 

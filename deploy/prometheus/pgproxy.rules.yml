@@ -569,6 +569,13 @@ groups:
         annotations:
           summary: "{{ $labels.backend }} stays too far behind to serve reads"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#standby_lags
+      - alert: PgproxyResultsDiffer
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="results_differ"}) >= 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.backend }} is excluded from reads because its results could differ"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/problems.md#results_differ
       - alert: PgproxyNoReaders
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="no_readers"}) >= 0
         for: 15m

@@ -42,6 +42,9 @@ type extensionChecker struct {
 	unmet   atomic.Pointer[[]cluster.HostNeed] // value of cluster.Local.Unmet; nil until the first check
 	checked atomic.Bool                        // value of cluster.Local.HostChecked
 
+	files        dictionaryFiles
+	dictionaries atomic.Pointer[cluster.Values] // value of cluster.Local.Dictionaries; nil until the first check
+
 	mu struct {
 		sync.Mutex
 		databases  map[string]databaseExtensions
@@ -55,6 +58,7 @@ type databaseExtensions struct {
 	known bool       // false until a visit has succeeded
 	rows  [][]string // result of extensionsQuery
 	needs []cluster.HostNeed
+	files []string // paths of the files of its text search dictionaries
 }
 
 // run checks the extensions periodically until ctx ends.
@@ -102,6 +106,7 @@ func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.
 	}
 	c.mu.Unlock()
 	libraries := make(map[string][]string) // by extension
+	var files []string
 	for _, name := range slices.SortedFunc(maps.Keys(databases), func(x, y string) int { return databases[x].at.Compare(databases[y].at) }) {
 		d := databases[name]
 		due := time.Since(d.at) >= age || time.Since(d.at) >= unmetInterval && slices.ContainsFunc(d.needs, cluster.HostNeed.Unmet)
@@ -115,6 +120,7 @@ func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.
 		if databases[name] = d; !d.known {
 			unchecked++
 		}
+		files = append(files, d.files...)
 		for _, row := range d.rows {
 			libraries[row[0]] = append(libraries[row[0]], row[1])
 		}
@@ -122,6 +128,7 @@ func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.
 	c.mu.Lock()
 	c.mu.databases, c.mu.postmaster = databases, postmaster
 	c.mu.Unlock()
+	c.dictionaries.Store(new(c.files.checksums(slices.Compact(slices.Sorted(slices.Values(files))))))
 	unmet := slices.DeleteFunc(c.needs(), func(n cluster.HostNeed) bool { return !n.Unmet() })
 	// Collations come first, so that files that no host has cannot displace them.
 	slices.SortStableFunc(unmet, func(x, y cluster.HostNeed) int { return min(len(x.File), 1) - min(len(y.File), 1) })
@@ -167,9 +174,9 @@ func (c *extensionChecker) visit(ctx context.Context, database string, d *databa
 		return err
 	}
 	d.known, d.rows = true, rows
-	needs, err := readNeeds(ctx, conn, database)
+	needs, files, err := readNeeds(ctx, conn, database)
 	if err == nil {
-		d.needs = needs
+		d.needs, d.files = needs, files
 	}
 	return err
 }

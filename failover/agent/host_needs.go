@@ -39,22 +39,24 @@ SELECT name, provider, left(locale, 200), left(recorded, 50), test FROM (
 		format('pg_database_collation_actual_version(%s)', oid) FROM db WHERE j ? 'datcollversion'
 ) c(name, provider, locale, recorded, test) WHERE provider IN ('c', 'i') AND locale NOT IN ('C', 'POSIX') ORDER BY name`
 
-// filesQuery returns the files of the user's text search dictionaries with their directory, and the libraries of the
+// filesQuery returns the files of the text search dictionaries with their directory, and the libraries of the
 // C functions that belong to no extension. A library has no directory if the server may find it elsewhere.
 const filesQuery = `SELECT (SELECT setting FROM pg_config WHERE name = 'SHAREDIR') || '/tsearch_data', option[2] || suffix, false
 	FROM pg_ts_dict d JOIN pg_ts_template t ON t.oid = dicttemplate, regexp_matches(dictinitoption, '(\w+) = ''(\w+)''', 'g') AS option,
 		(VALUES ('ispell', 'dictfile', '.dict'), ('ispell', 'afffile', '.affix'), ('ispell', 'stopwords', '.stop'), ('simple', 'stopwords', '.stop'),
-			('snowball', 'stopwords', '.stop'), ('synonym', 'synonyms', '.syn'), ('thesaurus', 'dictfile', '.ths'), ('unaccent', 'rules', '.rules')
+			('snowball', 'stopwords', '.stop'), ('synonym', 'synonyms', '.syn'), ('thesaurus', 'dictfile', '.ths'), ('unaccent', 'rules', '.rules'),
+			('xsyn_template', 'rules', '.rules')
 		) f(template, key, suffix)
-	WHERE d.oid >= 16384 AND tmplname = template AND lower(option[1]) = key
+	WHERE tmplname = template AND lower(option[1]) = key
 UNION SELECT ` + local.LibraryDirectory + `, probin, true FROM pg_proc p WHERE oid >= 16384 AND probin <> ''
 	AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e') ORDER BY 2`
 
-// readNeeds returns the collations that the database of conn uses, and the files that its host lacks.
-func readNeeds(ctx context.Context, conn query.Conn, database string) (all []cluster.HostNeed, err error) {
+// readNeeds returns the collations that the database of conn uses, and the files that its host lacks. It also returns the
+// paths of the dictionaries' files.
+func readNeeds(ctx context.Context, conn query.Conn, database string) (all []cluster.HostNeed, dictionaries []string, err error) {
 	collations, err := query.Rows(ctx, conn, collationsQuery)
 	if err != nil {
-		return nil, fmt.Errorf("list the collations: %w", err)
+		return nil, nil, fmt.Errorf("list the collations: %w", err)
 	}
 	for _, row := range collations {
 		n := cluster.HostNeed{Database: database, Collation: row[0], ICU: row[1] == "i", Locale: row[2], Recorded: row[3]}
@@ -62,25 +64,27 @@ func readNeeds(ctx context.Context, conn query.Conn, database string) (all []clu
 		if n.Missing = lacksLocale(err); err == nil {
 			n.Actual = actual[0]
 		} else if !n.Missing {
-			return nil, fmt.Errorf("try %s: %w", n.Name(), err)
+			return nil, nil, fmt.Errorf("try %s: %w", n.Name(), err)
 		}
 		all = append(all, n)
 	}
 	files, err := query.Rows(ctx, conn, filesQuery)
 	if err != nil {
-		return nil, fmt.Errorf("list the dictionaries and libraries: %w", err)
+		return nil, nil, fmt.Errorf("list the dictionaries and libraries: %w", err)
 	}
 	for _, row := range files {
 		dir, name := row[0], row[1]
 		missing := !disk.Exists(filepath.Join(dir, name))
 		if library := row[2] == "t"; library {
 			_, missing = pgconf.FindLibrary(dir, name)
+		} else {
+			dictionaries = append(dictionaries, filepath.Join(dir, name))
 		}
 		if missing {
 			all = append(all, cluster.HostNeed{Database: database, File: name, Missing: true})
 		}
 	}
-	return all, nil
+	return all, dictionaries, nil
 }
 
 // lacksLocale reports whether a login or a comparison has failed because the C library lacks a locale, or because

@@ -1,10 +1,13 @@
 package agent
 
 import (
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -65,6 +68,9 @@ func TestHostNeeds(t *testing.T) {
 		"the collation public.gone of database own: missing (locale xx_XX.UTF-8)")
 	expect("own", `DROP TABLE other; CREATE TEXT SEARCH DICTIONARY words (TEMPLATE = simple, STOPWORDS = english);
 		CREATE FUNCTION handler() RETURNS language_handler LANGUAGE c AS '$libdir/plpgsql', 'plpgsql_call_handler'`)
+	if files := *a.extensions.dictionaries.Load(); files["english.stop"] == "" || files["english.stop"] == files["german.stop"] {
+		t.Errorf("the dictionaries are %v, want different checksums for english.stop and german.stop", files)
+	}
 	expect("own", `UPDATE pg_ts_dict SET dictinitoption = 'stopwords = ''nosuch''' WHERE dictname = 'words';
 		UPDATE pg_proc SET probin = '$libdir/nosuch' WHERE proname = 'handler'`,
 		"the file $libdir/nosuch of database own: missing", "the file nosuch.stop of database own: missing")
@@ -81,6 +87,25 @@ func TestHostNeeds(t *testing.T) {
 		expect("own", "CREATE TABLE users (name text PRIMARY KEY)", "the collation public.imported of database own: missing (locale C.utf8)")
 	}
 	expect("postgres", "UPDATE pg_database SET datcollate = 'xx_XX.UTF-8' WHERE datname = 'own'", "the default collation of database own: missing")
+}
+
+func TestDictionaryChecksums(t *testing.T) {
+	var files dictionaryFiles
+	path := filepath.Join(t.TempDir(), "own.syn")
+	sum := func() string { return files.checksums([]string{path})["own.syn"] }
+	if got := sum(); got != cluster.FileMissing {
+		t.Errorf("the checksum of a missing file is %q, want %q", got, cluster.FileMissing)
+	}
+	var sums []string
+	for _, text := range []string{"a b", "a bc", "a b"} {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		sums = append(sums, sum(), sum())
+	}
+	if want := []string{sums[0], sums[0], sums[2], sums[2], sums[0], sums[0]}; !slices.Equal(sums, want) || sums[0] == sums[2] {
+		t.Errorf("the checksums are %q, want them to follow the contents", sums)
+	}
 }
 
 // TestOwnerProvokesNoSystemError checks the login whose system error leads to a switchover (S4).

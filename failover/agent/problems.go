@@ -90,6 +90,7 @@ func (f *problemFinder) report(l *cluster.Local) {
 		l.MissingExtensions = *missing
 	}
 	l.Unmet, l.NewLogin = *cmp.Or(f.a.extensions.unmet.Load(), new([]cluster.HostNeed)), *cmp.Or(f.newLogin.Load(), new(string))
+	l.Dictionaries = *cmp.Or(f.a.extensions.dictionaries.Load(), new(cluster.Values))
 	l.SpaceUsers = *cmp.Or(f.spaceUsers.Load(), new([]string))
 	if found := f.found.Load(); found != nil {
 		switch l.Server {

@@ -155,7 +155,12 @@ type Observation struct {
 	LoginRefused string
 	// Incompatible is the reason why a query could return a different result on this server than on the
 	// primary. It is empty if there is none.
-	Incompatible  string
+	Incompatible string
+	// Host is set for a standby whose host has other time zones or text search files than the primary's.
+	Host *HostDifference
+	// DiffersSince is when this member found Host, or other settings or collations than on the primary. It is zero if
+	// there is no such difference.
+	DiffersSince  time.Time
 	ProbeDuration time.Duration
 }
 

@@ -126,9 +126,9 @@ func (all Reports) CannotFollow(s *State, source string) (names []string) {
 const DefectWeight = 1 << 10
 
 // Drawbacks ranks the standbys by what would not work if the named one became the primary; lower is better. A defect
-// or damage of its own outweighs the servers that could not follow it, and each of those outweighs Local.Mismatches.
+// or damage of its own outweighs the servers that could not follow it, and each of those outweighs the mismatches of its host.
 func (all Reports) Drawbacks(s *State, backend string) int {
-	n := min(all.agent(s.Backend(backend)).Mismatches(), DefectWeight-1)
+	n := min(all.agent(s.Backend(backend)).Mismatches()+all.HostMismatches(backend), DefectWeight-1)
 	for _, other := range all.CannotFollow(s, backend) {
 		if !all.Lacks(s, other, CanFollow, "") { // A server that can follow none says nothing about this one.
 			n += DefectWeight

@@ -44,6 +44,8 @@ type Report struct {
 
 	Probes []ProbeResult `json:"sights,omitempty"` // latest probe result for each backend
 	Local  *Local        `json:"local,omitempty"`  // report of the member's agent; nil if it has none
+	// Zones has a checksum of each backend's time zones. Only the leader sets it, so that the other members need not read them.
+	Zones map[string]string `json:"zones,omitempty"`
 
 	// These fields tell the leader that the member has completed a step of a failover or switchover. Each
 	// holds the ID of that operation. Drained means that the member has no more statements running on the old
@@ -161,6 +163,8 @@ type ProbeResult struct {
 	StartsOrStops bool   `json:"starts_or_stops,omitempty"`
 	NoPositions   string `json:"no_positions,omitempty"`
 	Run           Run    `json:"run,omitzero"`
+	// HostMismatches is the number of HostDifference.Mismatches of a standby.
+	HostMismatches int `json:"host_mismatches,omitempty"`
 }
 
 // Observation converts the result of a probe that ended at the given time.
@@ -412,6 +416,8 @@ type Local struct {
 	Shared            SharedStatus `json:"shared,omitzero"`
 	// Unmet lists the first of the collations and files that the databases need and the host does not provide.
 	Unmet []HostNeed `json:"unmet,omitempty"`
+	// Dictionaries has a checksum of each file that a text search dictionary uses, or FileMissing.
+	Dictionaries Values `json:"dictionaries,omitempty"`
 	// HostChecked is true if the agent has tried to check every database, so that Unmet can be compared with that of
 	// another host.
 	HostChecked bool `json:"host_checked,omitempty"`

@@ -28,6 +28,7 @@ const (
 	StandbyError
 	SetConfig
 	RepeatableRead
+	HostDiffers
 
 	ByClient
 	ByProxy
@@ -115,6 +116,10 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	RepeatableRead: {
 		"repeatable_read", "a REPEATABLE READ transaction starts on the primary, because it could not move there later",
 		"if the application retries after error 40001, set balance.repeatable_read: balanced, or add the comment /* pgproxy: standby */ to BEGIN",
+	},
+	HostDiffers: {
+		"host_differs", "the statement may use a time zone or a text search file that differs on the standby's host",
+		"give the hosts the same time zone packages and text search files; pgproxy status names the difference",
 	},
 
 	ByClient: {"client", "the client prepared the statement", ""},

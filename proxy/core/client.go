@@ -165,6 +165,9 @@ func (c *Core) classify(typ byte, b []byte) message {
 	if m.namesPortal && typ == pgwire.Close {
 		m.namesPortal = m.portal == nil && c.settings.pinned(pinCursor)
 	}
+	if c.exchange.batchSharing().HostsDiffer {
+		c.noteHostData(&m, b)
+	}
 	c.sequences.noteLastvalQuery(&m)
 	m.bindsTime = typ == pgwire.Bind && c.exchange.startMayMove() && bindsRelativeTime(b[pgwire.HeaderLen:])
 	return m

@@ -23,13 +23,18 @@ const (
 func (c *Core) SetDraining(on bool) {
 	resumes := c.router.isDraining() && !on
 	c.router.setDraining(on)
-	if on && c.exchange.conn(Primary).attached() && !c.OnPrimary() && !c.settings.pinned(pinBound) && c.statements.allRetained(false) {
-		c.releaseConn(Primary)
-		resumes = true
-	}
-	if resumes { // a client that waits for a replayed batch sends no input that would trigger the replay
+	if on && c.releaseIdlePrimary() || resumes { // a client that waits for a replayed batch sends no input that would trigger the replay
 		c.resumeReplay()
 	}
+}
+
+// releaseIdlePrimary releases the connection in the slot Primary unless it has work or state, and reports whether it did.
+func (c *Core) releaseIdlePrimary() bool {
+	idle := c.KeepsIdle() && !c.settings.pinned(pinBound) && c.statements.allRetained(false)
+	if idle {
+		c.releaseConn(Primary)
+	}
+	return idle
 }
 
 // Suspend is like SetDraining(true), but the session keeps its idle primary connection. SetDraining(false) ends it.

@@ -68,6 +68,11 @@ type Balancer interface {
 	// ClockOff reports whether the standby's clock is skewed. Statements that depend on the current time are
 	// not sent to such a standby.
 	ClockOff(standby string) bool
+	// HostDifferences returns the standbys whose hosts differ from the primary's.
+	HostDifferences() lb.HostDifferences
+	// LeavesServer is called with what a message of a read-only session may use, and with the session's time zone, while
+	// Sharing.HostsDiffer is true. It reports whether the session needs another server for it.
+	LeavesServer(uses lb.HostData, zone string) bool
 	// EmptyByDefault reports whether health checks find the custom setting undefined or empty on the primary and on every
 	// standby that may run a read. standby names the one that the session holds, or is "".
 	EmptyByDefault(name, standby string) bool
@@ -310,4 +315,6 @@ type Sharing struct {
 	// may be wrong. It is never 0.
 	Schema uint64
 	lb.Traits
+	// HostsDiffer is true if Env.HostDifferences has a standby (host_data.go).
+	HostsDiffer bool
 }

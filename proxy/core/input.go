@@ -18,10 +18,11 @@ type message struct {
 	keepsPortal bool
 	// beginsBalanced is true if the message begins a transaction that may write but can start on a standby.
 	beginsBalanced bool
-	void           bool    // the message failed or was skipped on a standby, so a move does not repeat it
-	refused        refusal // why a read-only session may not run the message; see checkReadOnly
-	off, n         int     // offset in the input and total size, in bytes
-	received       int     // bytes available; less than n for a large message
+	void           bool        // the message failed or was skipped on a standby, so a move does not repeat it
+	refused        refusal     // why a read-only session may not run the message; see checkReadOnly
+	hostData       lb.HostData // see host_data.go
+	off, n         int         // offset in the input and total size, in bytes
+	received       int         // bytes available; less than n for a large message
 
 	verdict *lb.Verdict // classification of the SQL that a Query, Parse or Execute carries or runs
 	setter  *setter     // set if the message prepares or runs a setter

@@ -134,7 +134,7 @@ func (pl *router) routeFacts() routeFacts {
 	case f.standbyTx:
 		if f.standbyFits = pl.fitsStandbyTx(); !f.standbyFits {
 			f.movable, f.needsTime = pl.exchange.movable(), dependsOnTime(pl.input.queued)
-			f.standbyLags = !pl.tooLarge() && b.fitsStandbyTx && !b.readsOnPrimary && !pl.clockSkewed(s.backend)
+			f.standbyLags = !pl.tooLarge() && b.fitsStandbyTx && !b.readsOnPrimary && !pl.resultDiffers(s.backend)
 			f.canDelaySnapshot = (r.snapshot && !r.answered || pl.env.ReadsAllWrites()) && b.writesRound != InFlight && !pl.primaryOnlyTx()
 			pl.addOutageFacts(&f)
 		}

@@ -193,10 +193,10 @@ func (pl *router) lastWrite() (round uint64) {
 	return round
 }
 
-// clockSkewed reports whether the queued messages depend on the current time and the standby's clock is
-// skewed.
-func (pl *router) clockSkewed(backend string) bool {
-	return dependsOnTime(pl.input.queued) && pl.env.ClockOff(backend)
+// resultDiffers reports whether the queued messages depend on the standby's skewed clock, or on something else that differs
+// on its host.
+func (pl *router) resultDiffers(backend string) bool {
+	return dependsOnTime(pl.input.queued) && pl.env.ClockOff(backend) || pl.hostDiffers(backend)
 }
 
 // reads returns the tables on which the response to the message depends, or false if it depends on none. A

@@ -82,6 +82,9 @@ func (own *settings) reportDefaults(slot Slot, defaults []pgwire.Parameter) (mes
 	return messages
 }
 
+// timeZone returns the session's TimeZone as the client knows it.
+func (own *settings) timeZone() string { return own.reported.value("TimeZone") }
+
 // resetValue returns the value that the named parameter gets from RESET ALL, as far as the core knows.
 func (own *settings) resetValue(name string) string {
 	if name == applicationName && own.reported.name != nil {

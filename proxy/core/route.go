@@ -166,7 +166,7 @@ func (pl *router) standbyCanContinue() bool {
 	if pl.exchange.inStandbyTx() {
 		fits = b.fitsStandbyTx
 	}
-	return fits && !pl.tooLarge() && pl.exchange.replayComplete() && !pl.clockSkewed(s.backend) && pl.hasOthersWrites(s.backend) && !pl.primaryOnlyTx() &&
+	return fits && !pl.tooLarge() && pl.exchange.replayComplete() && !pl.resultDiffers(s.backend) && pl.hasOthersWrites(s.backend) && !pl.primaryOnlyTx() &&
 		// Check even the standby in use, because it may not have replayed a change that a notification from
 		// the primary has announced since.
 		(pl.exchange.inStandbyTx() || pl.caughtUp(s.backend, s.run))
@@ -199,14 +199,14 @@ func (pl *router) chooseRead() Slot {
 		name = pl.env.Choose(attached, pl.input.batch.hint)
 	}
 	pl.input.batch.primaryChosen = name == ""
-	if name == "" || pl.clockSkewed(name) {
+	if name == "" || pl.resultDiffers(name) {
 		return pl.toPrimary()
 	}
 	if pl.readPosition.firstTx && (pl.exchange.defersBegin() && pl.exchange.standbyTx().mayWrite || pl.exchange.hasUnopenedTx()) {
 		pl.readPosition.firstTx, pl.readPosition.firstRead = false, true
 	}
 	if written := !pl.hasOthersWrites(name); written || !pl.caughtUp(name, pl.runOf(name)) {
-		if other := pl.substitute(); other != "" {
+		if other := pl.substitute(); other != "" && !pl.resultDiffers(other) {
 			return pl.toStandby(other)
 		}
 		pl.input.batch.candidate = name

@@ -106,6 +106,8 @@ func (pl *router) whyNoStandby() routing.Reason {
 		return routing.Batch
 	case pl.primaryOnlyTx():
 		return routing.StandbyError
+	case pl.hostDiffers(""):
+		return routing.HostDiffers
 	case dependsOnTime(pl.input.queued) && (!s.attached() || pl.env.ClockOff(s.backend)):
 		return routing.Clock
 	}

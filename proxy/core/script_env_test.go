@@ -227,7 +227,9 @@ func (*fakeEnv) Synchronous() bool { return false }
 func (e *fakeEnv) Sharing() Sharing {
 	return Sharing{Proof: e.proof, Schema: e.schema, Traits: e.traits}
 }
-func (e *fakeEnv) HasWaiters(Slot) bool { return e.awaited }
+func (*fakeEnv) HostDifferences() lb.HostDifferences   { return nil }
+func (*fakeEnv) LeavesServer(lb.HostData, string) bool { return false }
+func (e *fakeEnv) HasWaiters(Slot) bool                { return e.awaited }
 
 func (e *fakeEnv) SetConfig(sql []byte) ([]lb.ConfigChange, bool) {
 	return lb.SetConfig(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})

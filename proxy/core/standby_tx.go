@@ -101,12 +101,12 @@ func (pl *router) fitsStandbyTx() bool {
 	b, s := &pl.input.batch, pl.exchange.conn(Standby)
 	switch r := pl.exchange.standbyTx(); {
 	case r.mayWrite:
-		return b.fitsStandbyTx && !pl.tooLarge() && (r.failed || !pl.primaryOnlyTx() && pl.hasOthersWrites(s.backend))
+		return b.fitsStandbyTx && !pl.tooLarge() && (r.failed || !pl.primaryOnlyTx() && !pl.hostDiffers(s.backend) && pl.hasOthersWrites(s.backend))
 	case s.tx == pgwire.TxFailed && (b.fitsStandbyTx || !pl.resumesFailedTx()):
 		return true
 	case pl.tooLarge() || !b.fitsStandbyTx && !(pl.exchange.standbyTx().answered && pl.settings.onlySetsOrShows(pl.input.queued)):
 		return false
-	case pl.clockSkewed(s.backend):
+	case pl.resultDiffers(s.backend):
 		return false
 	case pl.exchange.standbyTx().snapshot && pl.exchange.standbyTx().answered:
 		return true

@@ -77,7 +77,7 @@ var rules = []func(*Snapshot) []Finding{
 	recorded, commitsWouldWait, reportsMissing, memberFaults, certificates, patroni, limitedService, slotsLost, slotsUnprotected, settingsRejected, diskSpace, foreignTimeline, recoverySignal, primaryNeeds, hostsDiffer,
 	extensionsMissing, settingsDiffer, keysDiffer, membersDiffer, addresses, synchronous, network, twoHosts,
 	siteUnprotected, siteMajority, siteMissing, sitesTooSmall, siteSpelling, addressFar,
-	primary, crashRecovery, stalledWork, slowReplay, laggingStandbys, servers, notReady, outdatedServers, primaryInUnit, unfinishedRestart, members, frequentSilences, refusedClients, unwatchedDatabases, openAccess,
+	primary, crashRecovery, stalledWork, slowReplay, laggingStandbys, resultsDiffer, servers, notReady, outdatedServers, primaryInUnit, unfinishedRestart, members, frequentSilences, refusedClients, unwatchedDatabases, openAccess,
 }
 
 // Find returns the current problems and notes.

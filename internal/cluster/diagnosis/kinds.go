@@ -428,14 +428,14 @@ var Kinds = []Kind{
 	{
 		Name:    "primary_lacks",
 		Text:    "statements fail if they need what its host lacks; install: %s",
-		Meaning: "The primary's host lacks a locale, an extension, a library or a dictionary file that a database uses and a standby's host has.",
+		Meaning: "The primary's host lacks a locale, a time zone, an extension, a library or a dictionary file that a database uses and a standby's host has.",
 		Remedy:  "Install it on that host, or switch over to the standby.",
 		Alert:   Alert{Level: "warning", For: "5m", Summary: "The host of the primary $backend lacks something that a database uses"},
 	},
 	{
 		Name:    "host_differs",
 		Text:    "its host does not match the databases, so a failover prefers another standby: %s; give the host the same packages as the primary's, or finish the upgrade of the operating system",
-		Meaning: "A standby's host has another version of a collation that a database uses, or lacks a locale, a library or a dictionary file. It is only a note if the standby has `failover_priority: 0`.",
+		Meaning: "A standby's host has another version of a collation, a time zone or a dictionary file that a database uses, or lacks one of them, a locale or a library. It is only a note if the standby has `failover_priority: 0`.",
 		Remedy:  "Install the same packages as on the primary's host, or finish the [upgrade of the operating system](upgrades.md#upgrading-the-operating-system).",
 		Alert:   Alert{Level: "warning", For: "5m", Summary: "The host of $backend does not match the databases"},
 	},
@@ -664,6 +664,13 @@ var Kinds = []Kind{
 		Meaning: "A standby has been beyond `balance.max_lag` for two minutes, although it advances. A standby whose agent reports `recovery_min_apply_delay` is exempt.",
 		Remedy:  "[Find the bottleneck](troubleshooting.md#a-standby-lags), or raise `balance.max_lag`. Give a delayed standby without an agent `weight: 0`.",
 		Alert:   Alert{Level: "warning", For: "5m", Summary: "$backend stays too far behind to serve reads"},
+	},
+	{
+		Name: "results_differ", Severity: Note,
+		Text:    "its results could differ from the primary's, so this standby %s",
+		Meaning: "A standby has [other settings, collations, time zones or text search files](load-balancing.md#standbys-that-would-compute-another-result) than the primary. It serves no reads, or none that may use the zones or files.",
+		Remedy:  "Give the server the primary's value of the setting, or give its host the same packages and files.",
+		Alert:   Alert{Level: "info", For: "15m", Summary: "$backend is excluded from reads because its results could differ"},
 	},
 	{
 		Name: "no_readers", Severity: Note, Public: public.Text,

@@ -222,28 +222,59 @@ func extensionsMissing(s *Snapshot) (all []Finding) {
 	return all
 }
 
-// hostsDiffer finds each standby whose host lacks something that the databases have on the primary. That is only a note
-// if the standby is never promoted automatically.
-func hostsDiffer(s *Snapshot) (all []Finding) {
-	s.eachStandbyReport(func(b *cluster.Backend, l, primary *cluster.Local) {
-		own := slices.DeleteFunc(slices.Clone(l.Unmet), func(n cluster.HostNeed) bool { return slices.Contains(primary.Unmet, n) })
-		if len(own) > 0 && primary.HostChecked {
-			f := found(Finding{Kind: "host_differs", Backend: b.Name, Since: b.Since}, describeNeeds(own))
-			f.Note = b.Preference.Priority() == 0
-			all = append(all, f)
+// differenceReportedAfter is how long a standby must differ from the primary to be reported. A change of the configuration or
+// of a file reaches the servers one after the other.
+const differenceReportedAfter = 5 * time.Second
+
+// lastingDifference returns this member's observation of b if it is a standby that has differed from the primary for a while.
+func (s *Snapshot) lastingDifference(b *cluster.Backend) (o cluster.Observation) {
+	seen := s.Observations[b.Name]
+	if s.State.UpStandby(b.Name) != nil && !seen.DiffersSince.IsZero() && s.Now.Sub(seen.DiffersSince) >= differenceReportedAfter {
+		return seen
+	}
+	return o
+}
+
+// resultsDiffer notes each standby that is excluded from reads, because it could compute other results than the primary.
+func resultsDiffer(s *Snapshot) (all []Finding) {
+	for i := range s.State.Backends {
+		b := &s.State.Backends[i]
+		if o := s.lastingDifference(b); o.Exclusion() != "" {
+			all = append(all, found(Finding{Kind: "results_differ", Backend: b.Name, Since: o.DiffersSince}, o.Exclusion()))
 		}
-	})
+	}
 	return all
 }
 
-// primaryNeeds finds the collations and files that the primary's host does not provide as the databases need them.
+// hostsDiffer finds each standby whose host lacks something that the databases have on the primary, or has another version
+// of it. That is only a note if the standby is never promoted automatically.
+func hostsDiffer(s *Snapshot) (all []Finding) {
+	unmet := make(map[string][]cluster.HostNeed)
+	s.eachStandbyReport(func(b *cluster.Backend, l, primary *cluster.Local) {
+		if primary.HostChecked {
+			unmet[b.Name] = slices.DeleteFunc(slices.Clone(l.Unmet), func(n cluster.HostNeed) bool { return slices.Contains(primary.Unmet, n) })
+		}
+	})
+	for i := range s.State.Backends {
+		b := &s.State.Backends[i]
+		texts := []string{describeNeeds(unmet[b.Name]), cluster.DescribeItems(s.lastingDifference(b).Host.Mismatches())}
+		if texts = slices.DeleteFunc(texts, func(text string) bool { return text == "" }); len(texts) > 0 {
+			f := found(Finding{Kind: "host_differs", Backend: b.Name, Since: b.Since}, strings.Join(texts, "; "))
+			f.Note = b.Preference.Priority() == 0
+			all = append(all, f)
+		}
+	}
+	return all
+}
+
+// primaryNeeds finds the collations, files and time zones that the primary's host does not provide as the databases need them.
 func primaryNeeds(s *Snapshot) (all []Finding) {
 	b := s.State.UpPrimary()
-	if b == nil || s.agent(b) == nil {
+	if b == nil {
 		return nil
 	}
 	var changed, missing []cluster.HostNeed
-	for _, n := range s.agent(b).Unmet {
+	for _, n := range cmp.Or(s.agent(b), new(cluster.Local)).Unmet {
 		if n.Missing {
 			missing = append(missing, n)
 		} else {
@@ -278,6 +309,13 @@ func primaryNeeds(s *Snapshot) (all []Finding) {
 			}
 		}
 	})
+	for i := range s.State.Backends {
+		for _, item := range s.lastingDifference(&s.State.Backends[i]).Host.Items() {
+			if item.Kind == cluster.ItemZone && item.InUse && item.PrimaryLacks {
+				lacked = append(lacked, item.Subject())
+			}
+		}
+	}
 	if slices.Sort(lacked); len(lacked) > 0 {
 		all = append(all, found(Finding{Kind: "primary_lacks", Backend: b.Name}, strings.Join(slices.Compact(lacked), ", ")))
 	}

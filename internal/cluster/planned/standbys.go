@@ -56,8 +56,9 @@ func (v View) Standbys() (all []Standby) {
 		}
 		l, o := cmp.Or(v.agent(b.Name), new(cluster.Local)), v.Observed[b.Name]
 		s := Standby{
-			Name: b.Name, Barred: v.barred(b), Streams: slices.Contains(streaming, b.Name), Differs: l.Mismatches() > v.agent(primary).Mismatches(),
-			Remote: v.State.OtherSite(b.Name, primary), LostSlots: cluster.LostBy(v.Slots, b.Name),
+			Name: b.Name, Barred: v.barred(b), Streams: slices.Contains(streaming, b.Name),
+			Differs: l.Mismatches() > v.agent(primary).Mismatches() || v.Reports.HostMismatches(b.Name) > 0,
+			Remote:  v.State.OtherSite(b.Name, primary), LostSlots: cluster.LostBy(v.Slots, b.Name),
 		}
 		s.rank = []int64{
 			unless(s.Ready()), int64(v.Reports.Drawbacks(v.State, b.Name)), int64(len(s.LostSlots)), unless(v.State.SameSite(b.Name, primary)),

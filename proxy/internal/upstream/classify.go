@@ -101,6 +101,9 @@ func (d *Database) Sharing(by Reader) core.Sharing {
 	denials := d.cluster.denials.Load()
 	known := d.Catalog.Use()
 	s := core.Sharing{Schema: known.Version + denials, Traits: known.Catalog.Traits()}
+	if r := d.cluster.Routing.Load(); r != nil {
+		s.HostsDiffer = r.Hosts != nil
+	}
 	switch {
 	case known.Trust == catalog.TrustProven:
 		s.Proof = known.Version
@@ -114,6 +117,7 @@ func (d *Database) Sharing(by Reader) core.Sharing {
 // statement uses may have changed.
 func clearGuarantees(v *lb.Verdict, trust catalog.Trust) {
 	v.Clean, v.NoNextval, v.NoCurrval, v.Untyped, v.NoPlans = false, false, false, false, false
+	v.HostData = lb.AllHostData
 	if trust == catalog.TrustListenerLost {
 		v.Reads, v.Writes = presumed(v.Reads), presumed(v.Writes)
 	} else {

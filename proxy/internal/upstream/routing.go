@@ -25,6 +25,7 @@ type Routing struct {
 	// Isolation is the default_transaction_isolation of the primary and the standbys, or "" if it is unknown. If they
 	// differ, a level above READ COMMITTED takes precedence.
 	Isolation string
+	Hosts     lb.HostDifferences
 
 	openIn *cluster.State // the state from which the routing was built if the primary was open then, or else nil
 	outage outage
@@ -101,7 +102,7 @@ func (c *Cluster) UpdateRouting() time.Duration {
 	if c.cut.Load() {
 		c.replaceFallback(r, state)
 	}
-	r.All = slices.Clone(r.Standbys)
+	r.All, r.Hosts = slices.Clone(r.Standbys), lb.DifferingHosts(c.Observations())
 	r.Isolation = c.Observations()[state.Primary].Isolation
 	for _, s := range r.Standbys {
 		if r.Isolation == "" || strings.HasPrefix(r.Isolation, "read ") {

@@ -91,8 +91,9 @@ func checkBackends(ctx context.Context, cfg *configs.Config, clients clientLogin
 	for i, b := range cfg.Backends {
 		asking.Go(func() { all[i], found[i] = checkBackend(ctx, cfg, servers, b, clients) })
 	}
+	excluded := exclusionWarnings(ctx, cfg.Backends, servers)
 	asking.Wait()
-	all = append(all, onlyStandbysWarnings(cfg, found))
+	all = append(all, excluded, onlyStandbysWarnings(cfg, found))
 	checked := checkedServers{warnings: slices.Compact(slices.Sorted(slices.Values(slices.Concat(all...)))), identified: map[string]cluster.Observation{}}
 	for i, b := range cfg.Backends {
 		checked.identified[b.Name] = found[i]

@@ -125,6 +125,7 @@ var provoke = map[string]func(*situation){
 	"address_detour": func(s *situation) {
 		s.h2.AddressFaults = []cluster.AddressFault{{Kind: cluster.AddressDetour, Detail: "10.0.0.9/24", For: time.Hour}}
 	},
+	"results_differ": func(s *situation) { s.probe.Incompatible, s.probe.DiffersSince = mark, time.Now().Add(-time.Minute) },
 	"standby_lags": func(s *situation) {
 		lagging := map[string]time.Time{"h2": time.Now()}
 		s.deps.Lagging = func() map[string]time.Time { return lagging }

@@ -448,7 +448,7 @@ func (s *stack) notices() []string {
 			all = append(all, problemLine(f.Backend, f.Member, pcp.Brief(f.Text)))
 		}
 	}
-	all = append(all, s.patroniNotices()...)
+	all = slices.Concat(all, s.exclusionNotices(), s.patroniNotices())
 	if failure := s.failure.Load(); failure != nil {
 		all = append(all, *failure)
 	}

@@ -30,6 +30,9 @@ func (s *stack) report() cluster.Report {
 	}
 	r.Probes, r.Outcome, r.Patroni = s.probeResults(), s.outcome(), s.patroniReport()
 	r.AddressFaults = s.addressFaults()
+	if _, _, leads := s.watchdog.Leading(); leads {
+		r.Zones = s.monitor.ZoneDigests()
+	}
 	if s.operator != nil {
 		r.RestartRun = s.operator.RestartRun()
 	}

@@ -161,6 +161,7 @@ func (s *stack) start(start func(name string, run func(context.Context) error)) 
 	start("crashes", s.reportCrashes)
 	start("names", s.watchNames)
 	start("lag", s.watchLag)
+	start("hosts", s.followHostReports)
 	start("report", s.nudgeOnProbeChange)
 	if s.patroni != nil {
 		start("patroni", s.patroni.Run)
@@ -285,6 +286,7 @@ func (s *stack) newMonitor() (*health.Monitor, error) {
 		return nil, err
 	}
 	monitor.SetCluster(s.watchdog)
+	monitor.CompareHosts(health.ZonesInterval)
 	monitor.WatchPackets(func() (backends []string) {
 		links := cluster.Report{MemberLinks: s.watchdog.Links()}
 		for _, b := range s.watchdog.State().Backends {
