@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -73,25 +74,30 @@ func (p *Pool) NoteConfig(backend, version string) {
 	})
 }
 
-// confirmParams reports whether a new login would still get the parameters of c, which was idle. A server process applies a
-// reload only with its next command, and sessions may have set their own values, so the test is a reset.
-func (bp *backendPool) confirmParams(c *BackendConn) bool {
+// refreshParams gives c, which was idle, the parameters that a new login would get. A server process applies a reload only
+// with its next command, and sessions may have set their own values, so c is reset. It returns false if c is unusable.
+func (bp *backendPool) refreshParams(c *BackendConn) bool {
 	reloads := bp.reloads.Load()
 	if c.reloads == reloads {
 		return true
 	}
 	c.reloads = reloads
-	return reset(c, pgwire.TxIdle) == nil && c.SetDeadline(time.Time{}) == nil
+	if err := reset(c, pgwire.TxIdle); errors.Is(err, errParamsChanged) {
+		bp.parent.learnDefaults(bp, c, func(string) bool { return true })
+	} else if err != nil {
+		return false
+	}
+	return len(c.changedParams) == 0 && c.SetDeadline(time.Time{}) == nil
 }
 
 // learnDefaults handles parameters that the server reported as changed although no session set them. Such a
 // change comes from the server's configuration, so new logins would receive the new values too. It therefore
-// stores them in c.Params and in the cache of login parameters.
-func (p *Pool) learnDefaults(bp *backendPool, c *BackendConn) {
+// stores them in c.Params and in the cache of login parameters. isDefault selects those parameters by name.
+func (p *Pool) learnDefaults(bp *backendPool, c *BackendConn, isDefault func(string) bool) {
 	var now []pgwire.Parameter
 	c.changedParams = slices.DeleteFunc(c.changedParams, func(changed pgwire.Parameter) bool {
 		i := slices.IndexFunc(c.Params, func(p pgwire.Parameter) bool { return p.Name == changed.Name })
-		if i < 0 || !c.State.HasDefault(changed.Name) {
+		if i < 0 || !isDefault(changed.Name) {
 			return false
 		}
 		if now == nil {

@@ -230,7 +230,7 @@ func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, erro
 			unusable = c
 			p.deps.RequestProbe(c.Backend)
 			continue
-		case w.starting && !g.pool.confirmParams(c):
+		case w.starting && !g.pool.refreshParams(c):
 			unusable = c
 			continue
 		}

@@ -468,6 +468,42 @@ func TestPoolKnownParams(t *testing.T) {
 	})
 }
 
+// TestPoolKeepsConnectionsAfterReload checks that a login takes the reloaded values from an idle connection.
+func TestPoolKeepsConnectionsAfterReload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		logins := 0
+		p := New(testSettings(transactionPool()), testDeps(newFakeCluster(oneBackend(0)),
+			func(_ context.Context, b cluster.Backend, _ *PrimaryTerm, r *Request) (*BackendConn, error) {
+				logins++
+				near, far := net.Pipe()
+				go func() {
+					for buf := make([]byte, 100); ; {
+						if _, err := far.Read(buf); err != nil {
+							return
+						}
+						if buf[0] == pgwire.Query {
+							_, _ = far.Write(pgwire.AppendReadyForQuery(pgwire.AppendParameterStatus(nil, "TimeZone", "CET"), pgwire.TxIdle))
+						}
+					}
+				}()
+				return newTestConn(near, func() bool { return true }, b, r), nil
+			}))
+		defer p.shutdown()
+		b, r := oneBackend(0).Backends[0], testRequest("u")
+		for _, want := range []string{"UTC", "CET"} {
+			p.NoteConfig(b.Name, want)
+			lc, err := p.AcquireFirst(t.Context(), b, r)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := p.ParamsOf(lc).Params[0].Value; got != want || logins != 1 {
+				t.Errorf("TimeZone = %s after %d logins, want %s after 1", got, logins, want)
+			}
+			p.Release(lc, true)
+		}
+	})
+}
+
 // TestPoolLearnsDefaults checks that a parameter change that no session caused is reported to all clients
 // with the same key.
 func TestPoolLearnsDefaults(t *testing.T) {

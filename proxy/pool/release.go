@@ -16,6 +16,8 @@ const (
 	maxResetMessage = 1 << 20
 )
 
+var errParamsChanged = errors.New("a server parameter did not return to its login value when the connection was reset")
+
 // Release returns a connection to the pool. The server must be ready for a query. leftClean is true if
 // lc.State describes all the state that the session has left in the connection. If it is false, or if a
 // transaction is still open, the connection is reset in the background before it is reused.
@@ -26,7 +28,7 @@ func (p *Pool) Release(lc *LeasedConn, leftClean bool) {
 	}
 	bp, c := lc.pool, lc.BackendConn
 	if leftClean && len(c.changedParams) > 0 {
-		p.learnDefaults(bp, c)
+		p.learnDefaults(bp, c, c.State.HasDefault)
 	}
 	dirty := !leftClean || lc.Tx != pgwire.TxIdle || len(c.changedParams) > 0 && c.State == nil
 	left := c.State.NeedsReset()
@@ -162,7 +164,7 @@ func reset(c *BackendConn, tx byte) error {
 	case failed != "":
 		return fmt.Errorf("reset: server reported an error: %s", failed)
 	case len(c.changedParams) > 0:
-		return errors.New("a server parameter did not return to its login value when the connection was reset")
+		return errParamsChanged
 	}
 	return nil
 }
