@@ -62,7 +62,7 @@ func (c *Core) Server(slot Slot, b []byte) int {
 		}
 		s.bytesLeft, s.dropping = n-have, !forward
 		if forward {
-			if typ == pgwire.DataRow || typ == pgwire.CopyData {
+			if (typ == pgwire.DataRow || typ == pgwire.CopyData) && !s.callsExport() {
 				have += sameTypeRun(b[pos+have:], typ) // fast path: forward the following rows without inspecting them
 			}
 			c.exchange.forwardReply(slot, b, pos, have)
@@ -286,6 +286,10 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 		return slot == Primary
 	}
 	if e.auto != nil && c.preparedReadFailed(s, e.auto, code) {
+		return false
+	}
+	if slot == Standby && c.exchange.cannotResumeOnStandby(e) {
+		c.closeConn(slot, "the transaction could not begin on the standby ("+code+": "+string(pgwire.ErrorField(body, 'M'))+")")
 		return false
 	}
 	if slot == Standby && e.auto == nil {

@@ -14,6 +14,7 @@ import (
 //  1. Before the ReadyForQuery of each batch, the client is told the values that its server has used.
 //  2. A standby begins no work while it would compute results with other values than the client knows. It may lack the
 //     database's time zone, for example. The primary then runs the batch, and rule 1 updates a client that was behind.
+//     This rule does not apply if no other server could run the batch: it imports a snapshot, or the primary takes no work.
 //  3. An idle server process notices a reload only with its next message. So a standby that seems to differ first gets the
 //     session's settings and a Sync.
 //  4. The client is not told a default_transaction_read_only that only the standby has, because drivers take it for the
@@ -113,7 +114,7 @@ func (own *settings) differOn(s *server) bool {
 func (c *Core) compareStandby() sendStep {
 	b, s := &c.input.batch, c.exchange.conn(Standby)
 	switch {
-	case b.slot != Standby || b.begun() || c.exchange.busy() == Standby || c.exchange.standbyHasTx():
+	case b.slot != Standby || b.imports || b.begun() || c.exchange.busy() == Standby || c.exchange.standbyHasTx():
 		return sendNow
 	case !b.refreshesStandby && !c.settings.differOn(s):
 		return sendNow
@@ -127,7 +128,7 @@ func (c *Core) compareStandby() sendStep {
 	}
 	if b.refreshesStandby = false; s.cleanliness == connUnusable { // the standby may have rejected the settings
 		c.settings.pin(pinSettings)
-	} else if !c.settings.differOn(s) {
+	} else if !c.settings.differOn(s) || c.router.isDraining() || c.env.PrimaryAbsent() {
 		return sendNow
 	}
 	c.env.AvoidStandby(s.backend)

@@ -36,12 +36,22 @@ const (
 	modeEffects = lb.EffectBegin | lb.EffectReadOnly | lb.EffectIsolation | lb.EffectSetLocal | lb.EffectMeaning | lb.EffectCustom | lb.EffectToDefault
 )
 
+// callsExport reports whether the statement that s is answering names the export function, so that noteExports needs all its
+// rows. Of other results, it may get only the first.
+func (s *server) callsExport() bool {
+	if s.txState == txOutside {
+		return false
+	}
+	e := s.next()
+	return e != nil && e.verdict != nil && !e.verdict.Quiet && strings.Contains(e.verdict.Summary, exportFunction)
+}
+
 // noteExports applies rules 1 and 5 to a row of a statement with the verdict v. It returns false if it has closed the connection.
 func (c *Core) noteExports(s *server, v *lb.Verdict, row []byte) bool {
 	if v == nil || v.Quiet || s.txState == txOutside {
 		return true
 	}
-	named := strings.Contains(v.Summary, exportFunction)
+	named := s.callsExport()
 	if row = row[:min(len(row), maxExportRow)]; v.Clean && !named || bytes.Count(row, []byte("-")) < 2 {
 		return true
 	}
@@ -76,7 +86,7 @@ func (s *server) notePrelude(m *message, b []byte) {
 	}
 	kept := s.prelude
 	s.prelude = s.prelude[:0]
-	if v == nil || v.Evaluates || v.Effects == 0 || v.Effects&^(modeEffects|lb.EffectSet) != 0 || m.received < m.n {
+	if v == nil || v.Evaluates || v.ReadWrite || v.Effects == 0 || v.Effects&^(modeEffects|lb.EffectSet) != 0 || m.received < m.n {
 		return
 	}
 	if begins {
@@ -154,13 +164,18 @@ func (c *Core) mayImportOn(slot Slot, replaces bool) bool {
 	if slot == Primary {
 		return !replaces || !c.settings.pinned(pinBound) && c.statements.allRetained(false)
 	}
-	queued, inTx := c.input.queued, c.InTransaction()
+	queued, inTx, ended := c.input.queued, c.InTransaction(), false
 	for i := range queued {
-		if v := queued[i].verdict; v != nil {
-			if v.Asks || v.Effects&^(modeEffects|lb.EffectEnd|lb.EffectUnpin) != 0 {
+		m := &queued[i]
+		if ended && m.typ != pgwire.Sync { // the standby may be too far behind for anything but this transaction
+			return false
+		}
+		if v := m.verdict; v != nil {
+			ends := v.Effects&lb.EffectEnd != 0
+			if v.Asks || v.ReadWrite || ends && v.Statements > 1 || v.Effects&^(modeEffects|lb.EffectEnd|lb.EffectUnpin) != 0 {
 				return false
 			}
-			inTx = inTx || v.Effects&lb.EffectBegin != 0
+			inTx, ended = inTx || v.Effects&lb.EffectBegin != 0, ends && m.runs()
 		}
 	}
 	whole := queued[len(queued)-1].endsBatch() && !c.router.tooLarge()

@@ -24,6 +24,12 @@ const (
 	errorFatal                        // the core has ended the session
 )
 
+// cannotResumeOnStandby reports whether an error from the standby for e has kept a transaction that cannot move from
+// beginning there as it should have. The client's next statements would run outside that transaction.
+func (x *exchange) cannotResumeOnStandby(e *pendingResponse) bool {
+	return e.purpose == purposeResume && x.standbyHasTx() && !x.replay.pending && x.boundToStandby()
+}
+
 // standbyError decides how to handle an error from the standby.
 func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) errorAction {
 	s := x.server[Standby]

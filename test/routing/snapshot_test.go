@@ -18,6 +18,7 @@ func TestSnapshotImport(t *testing.T) {
 			"BEGIN", "SET TRANSACTION " + repeatable + ", READ ONLY", "%",
 		},
 		{"BEGIN READ ONLY " + repeatable, "SET LOCAL lock_timeout = 10000", "SET TimeZone = 'Asia/Tokyo'", "%"},
+		{"BEGIN " + repeatable, "SET LOCAL TimeZone = 'Asia/Tokyo'", "%"},
 		{"BEGIN READ ONLY", "SET TRANSACTION " + repeatable, "%"},
 		{"BEGIN " + repeatable + "; %"},
 		{"BEGIN; SET TRANSACTION " + repeatable, "%"},
