@@ -27,7 +27,7 @@ var atOnce = strings.Fields(`
 	monitor.user monitor.password_file monitor.database monitor.require_auth
 	health.interval health.timeout health.retries
 	pool.mode pool.bounded pool.size pool.min pool.wait pool.idle pool.lifetime pool.connects pool.statements pool.application_name_add_host
-	pool.prepare[].user pool.prepare[].database pool.prepare[].except pool.prepare[].constants
+	pool.prepare_by_key pool.prepare[].user pool.prepare[].database pool.prepare[].except pool.prepare[].constants
 	balance.mode balance.consistency balance.max_lag balance.transactions balance.repeatable_read balance.read_functions
 	balance.write_functions balance.session_functions balance.primary_patterns balance.redirects[].user
 	balance.redirects[].database balance.redirects[].application balance.redirects[].to balance.catalog_refresh

@@ -100,8 +100,6 @@ func (f *File) validate(patterns *inputlimit.Patterns, failed func(path string) 
 	v.origins = v.expandHosts()
 	if f.whole != nil {
 		v.unmanaged()
-	} else {
-		v.prepareModes() // the view of a cluster has no routes
 	}
 	v.validate()
 	f.addWarnings(v.origins)

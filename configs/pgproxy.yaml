@@ -262,18 +262,20 @@ pool:
   # While logins on the primary keep succeeding, a client waits for its turn beyond `wait`, up to
   # `hold.timeout`.
   connects: 16
-  # The maximum number of prepared statements on one server connection in transaction mode. Range:
-  # 1 to 100000.
+  # The maximum number of statements that pgproxy keeps prepared on one server connection. It counts
+  # those of automatic preparation, and in transaction mode also the clients' own. Range: 1 to
+  # 100000.
   statements: 500
-  # Rules that make pgproxy prepare the reads that clients send again and again as unnamed
-  # statements, so that the server need not parse and plan them each time
-  # (docs/automatic-preparation.md). They need transaction mode and pgproxy's event trigger.
-  # The first matching rule applies. `user` and
-  # `database` are regular expressions (RE2) that must match the whole name; an omitted one matches
-  # everything, so `[{}]` covers all sessions. A statement in which a regular expression of `except`
-  # matches is not prepared. With `constants: true`, simple queries that differ only in their values
-  # are prepared too. By default there are no rules, because a prepared statement may get another
-  # plan.
+  # If true, pgproxy prepares repeated reads of one row by a unique key, so that the server need not
+  # parse and plan them each time (docs/automatic-preparation.md). Their plans cannot go wrong.
+  prepare_by_key: true
+  # Rules that make pgproxy also prepare the other reads that clients send again and again as
+  # unnamed statements. They need pgproxy's event trigger. The first matching rule applies. `user`
+  # and `database` are regular expressions (RE2) that must match the whole name; an omitted one
+  # matches everything, so `[{}]` covers all sessions. A statement in which a regular expression of
+  # `except` matches is not prepared, not even as a read by key. With `constants: true`, simple
+  # queries that differ only in their values are prepared too. By default there are no rules,
+  # because a prepared statement may get another plan.
   #prepare:
     #- {user: "", database: shop, constants: false, except: ["FROM events"]}
   # If true, pgproxy appends the client's IP address to `application_name`, as in `billing -

@@ -9,23 +9,17 @@ func TestPrepareFaults(t *testing.T) {
 	const (
 		main    = "backends: [{name: h1, address: 'a:1'}]\n"
 		cluster = "clusters: [{name: b, backends: [{name: b1, address: 'b:1'}], pool: {"
-		needs   = "pool.prepare: needs transaction mode"
 	)
 	for file, want := range map[string]string{
-		main + "pool: {mode: transaction, prepare: [{}]}":                                      "",
-		main + "pool: {prepare: []}":                                                           "",
-		main + "pool: {prepare: [{}]}":                                                         " " + needs,
-		main + "pool: {prepare: [{}]}\nroutes: [{pool: {mode: transaction}}]":                  "",
-		main + "pool: {prepare: [{}]}\n" + cluster + "mode: transaction}}]":                    "",
-		main + "pool: {mode: transaction, prepare: [{}]}\n" + cluster + "mode: session}}]":     "",
-		main + cluster + "prepare: [{}]}}]":                                                    "clusters[0]." + needs,
-		main + cluster + "prepare: [{}]}}]\nroutes: [{pool: {mode: transaction}}]":             "clusters[0]." + needs,
-		main + cluster + "prepare: [{}]}}]\nroutes: [{cluster: b, pool: {mode: transaction}}]": "",
-		main + cluster + "mode: transaction, prepare: [{database: '['}]}}]":                    "clusters[0].pool.prepare[0].database: missing closing ]",
-		main + "pool: {mode: transaction, prepare: [{user: '('}]}":                             "pool.prepare[0].user: missing closing )",
-		main + "pool: {mode: transaction, prepare: [{}, {except: [a, 'count(*)']}]}":           "pool.prepare[1].except[1]: missing argument to repetition operator",
-		main + "pool: {mode: transaction, prepare: [{except: ['']}]}":                          "pool.prepare[0].except[0]: must not be empty",
-		main + "pool: {mode: transaction, prepare: true}":                                      "pool.prepare: want a list",
+		main + "pool: {mode: transaction, prepare: [{}]}":                            "",
+		main + "pool: {prepare: [], prepare_by_key: false}":                          "",
+		main + "pool: {prepare: [{}]}":                                               "",
+		main + cluster + "prepare: [{}]}}]":                                          "",
+		main + cluster + "mode: transaction, prepare: [{database: '['}]}}]":          "clusters[0].pool.prepare[0].database: missing closing ]",
+		main + "pool: {mode: transaction, prepare: [{user: '('}]}":                   "pool.prepare[0].user: missing closing )",
+		main + "pool: {mode: transaction, prepare: [{}, {except: [a, 'count(*)']}]}": "pool.prepare[1].except[1]: missing argument to repetition operator",
+		main + "pool: {mode: transaction, prepare: [{except: ['']}]}":                "pool.prepare[0].except[0]: must not be empty",
+		main + "pool: {mode: transaction, prepare: true}":                            "pool.prepare: want a list",
 	} {
 		faults := Parse("pgproxy.yaml", []byte(file)).Faults
 		if want == "" && len(faults) > 0 || want != "" && (len(faults) != 1 || !strings.Contains(faults.Error(), want)) {

@@ -37,10 +37,13 @@ const (
 	oidNumeric = 1700
 )
 
+// IsString reports whether the server must infer the type of the parameter.
+func (c Constant) IsString() bool { return c.Type == oidUnknown }
+
 // AppendValue appends the value of the constant in sql to dst, in text format.
 func (c Constant) AppendValue(dst, sql []byte) []byte {
 	text := sql[c.Start:c.End]
-	if c.Type != oidUnknown {
+	if !c.IsString() {
 		return append(dst, text...)
 	}
 	for text = text[1:]; ; {

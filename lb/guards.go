@@ -13,10 +13,11 @@ type Guards struct {
 	// parameter has changed. It is "" if the statement has no table.
 	//
 	// For a read by key, its first column has the table's row type, so it also fails if the table was replaced. The
-	// columns of the conditions follow.
+	// second has the type to which the table's name leads, which is usually the same. The columns of the conditions follow.
 	Columns string
-	// Name is set for a read by key. It is parsed each time, with that row type as the type of its parameter. That fails if
-	// the table's name now leads to another relation, or if the role may no longer use the schema.
+	// Name is set for a read by key. It casts a parameter of the row type to the type with the table's name, and is parsed each
+	// time. That fails if the name now leads to another relation, or if the role may no longer use the schema. Types and
+	// relations are found by the same search path, and a type takes the server less time.
 	Name string
 }
 
@@ -35,8 +36,11 @@ func KeyGuards(sql []byte, settings LexSettings) (Guards, bool) {
 	for _, column := range read.columns {
 		columns.WriteString(", " + guardAlias + "." + statement{column}.quotedName())
 	}
-	from := " FROM " + read.table.quotedName() + " " + guardAlias
-	return Guards{Columns: "SELECT " + guardAlias + columns.String() + from, Name: "SELECT COALESCE($1, " + guardAlias + ")" + from}, true
+	table := read.table.quotedName()
+	return Guards{
+		Columns: fmt.Sprintf("SELECT %s, NULL::%s%s FROM %[2]s %[1]s", guardAlias, table, columns.String()),
+		Name:    "SELECT $1::" + table + " AS " + guardAlias,
+	}, true
 }
 
 // TableGuards returns the guards for any read. It returns false if it cannot tell which tables sql names.

@@ -10,8 +10,11 @@ import (
 var guardLexing = lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}
 
 func TestKeyGuards(t *testing.T) {
-	const sql, from = `SELECT a FROM S."T""" t WHERE t.Id = $1 AND Äb = 2 AND c = true /* it's */`, ` FROM "s"."T""" pgproxy_guard`
-	want := lb.Guards{Columns: `SELECT pgproxy_guard, pgproxy_guard."id", pgproxy_guard.Äb, pgproxy_guard."c"` + from, Name: "SELECT COALESCE($1, pgproxy_guard)" + from}
+	const sql = `SELECT a FROM S."T""" t WHERE t.Id = $1 AND Äb = 2 AND c = true /* it's */`
+	want := lb.Guards{
+		Columns: `SELECT pgproxy_guard, NULL::"s"."T""", pgproxy_guard."id", pgproxy_guard.Äb, pgproxy_guard."c" FROM "s"."T""" pgproxy_guard`,
+		Name:    `SELECT $1::"s"."T""" AS pgproxy_guard`,
+	}
 	if got, ok := lb.KeyGuards([]byte(sql), guardLexing); !ok || got != want {
 		t.Errorf("KeyGuards(%q) = %q, %v, want %q", sql, got, ok, want)
 	}

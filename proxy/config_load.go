@@ -33,8 +33,8 @@ func (c *Config) clusterSettings(monitorPassword string, old *upstream.Settings)
 	if s.Login, err = newRules(c, monitorPassword); err != nil {
 		return nil, err
 	}
-	s.PrepareUntimed = os.Getenv(untimedVariable) != ""
-	if s.Prepare, err = prepare.NewRules(c.Pool.PrepareRules(), os.Getenv(prepareAtOnceVariable) != ""); err != nil {
+	s.PrepareUntimed, s.PrepareAtOnce = os.Getenv(untimedVariable) != "", os.Getenv(prepareAtOnceVariable) != ""
+	if s.Prepare, err = prepare.NewRules(c.Pool.PrepareRules()); err != nil {
 		return nil, fmt.Errorf("configure pool.prepare: %w", err)
 	}
 	if old != nil && reflect.DeepEqual(old.Balance, c.Balance) {

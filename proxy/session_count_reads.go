@@ -74,7 +74,7 @@ func (e *sessionEnv) underSettings(preparation routing.Reason) routing.Reason {
 	case routing.None:
 		return e.whyUnprepared()
 	case routing.SimpleQuery:
-		if e.session.client.transactionMode && e.ReplacesConstants() {
+		if e.prepare.declined != routing.None || e.ReplacesConstants() {
 			return e.whyUnprepared()
 		}
 	case routing.BeforeWrite, routing.SimpleBeforeWrite:
@@ -103,14 +103,14 @@ func (e *sessionEnv) count(r routing.Reason, example *lb.Verdict) {
 
 // whyUnprepared returns why pool.prepare has not prepared a statement that qualifies.
 func (e *sessionEnv) whyUnprepared() routing.Reason {
-	if !e.session.client.transactionMode || e.prepareRule() == nil {
-		return routing.PrepareOff
-	}
 	why := e.prepare.declined
-	if why == routing.None {
+	e.prepare.declined = routing.None
+	switch {
+	case e.prepareRule() == nil:
+		return cmp.Or(why, routing.PrepareOff)
+	case why == routing.None:
 		return routing.Ineligible
 	}
-	e.prepare.declined = routing.None
 	if proof, _, _ := e.database.PrepareProof(); proof == 0 {
 		return routing.SchemaUnknown
 	}

@@ -102,14 +102,14 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 // coreStart returns the initial state for the session's core.
 func (s *clientSession) coreStart(first startState) core.Start {
 	u, c := s.upstream, s.client
-	start := core.Start{Params: first.params, ReadOnly: c.readOnly}
+	start := core.Start{Params: first.params, ReadOnly: c.readOnly, MaxStatements: u.cfg.Load().Pool.Statements}
 	if first.slot == core.Primary || first.duringPause {
 		s.env.startAfterLastWrite(&start)
 	} else {
 		s.env.startWithoutPrimary()
 	}
 	if c.transactionMode {
-		start.Statements, start.MaxStatements = s.cluster.Statements, u.cfg.Load().Pool.Statements
+		start.Statements = s.cluster.Statements
 		start.PID, start.Renames, start.AppName = first.pid, c.overridesAppName, c.AppName
 		start.SharesListens = !c.readOnly // a read-only session sends LISTEN to its own server
 	}

@@ -58,10 +58,10 @@ var (
 		"Sessions in transaction mode that keep their connection to the primary between transactions, by reason. A session can have several reasons.",
 		[]string{"reason"}, nil)
 	prepareReads = prometheus.NewDesc("pgproxy_prepare_reads_total",
-		"Reads to which pool.prepare applied, by how they ran (prepared; unnamed: as the client sent them; again: as the client sent them, after the prepared statement had failed).",
+		"Reads to which pool.prepare or pool.prepare_by_key applied, by how they ran (prepared; unnamed: as the client sent them; again: as the client sent them, after the prepared statement had failed).",
 		[]string{"run"}, nil)
 	replacedConstants = prometheus.NewDesc("pgproxy_prepare_constants_total",
-		"Constants of simple queries that ran as parameters of a prepared statement (constants in pool.prepare).", nil, nil)
+		"Constants of simple queries that ran as parameters of a prepared statement (pool.prepare_by_key, or constants in pool.prepare).", nil, nil)
 	unopenedTransactions = prometheus.NewDesc("pgproxy_unopened_transactions_total",
 		"Transactions that ended without having begun on any server (balance.transactions: until_write).", nil, nil)
 	readRoutes = prometheus.NewDesc("pgproxy_reads_total",

@@ -802,7 +802,7 @@ suites:
     takes: 20m
     needs: build deps-test
     steps:
-      - {test: test/differential, run: TestRandom|TestInterventionsDrawn, flags: -random 200s -seed 0 -restarts}
+      - {test: test/differential, run: TestRandom|TestInterventionsDrawn|TestKeyedReads, flags: -random 200s -seed 0 -restarts}
 
   - name: fuzz
     about: every fuzz target for a minute

@@ -123,10 +123,10 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 
 	ByClient: {"client", "the client prepared the statement", ""},
-	ByProxy:  {"pgproxy", "pool.prepare prepared the statement", ""},
+	ByProxy:  {"pgproxy", "pgproxy prepared the statement", ""},
 	SimpleQuery: {
 		"simple_query", "the client sent a simple query, which has no separate parameters",
-		"set constants: true in a rule of pool.prepare, which needs pool.mode: transaction",
+		"set constants: true in a rule of pool.prepare",
 	},
 	BeforeWrite: {
 		"before_write", "the statement is in a transaction that has only read so far",
@@ -142,9 +142,9 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	Ineligible: {
 		"ineligible", "the statement, its batch or the session's state does not meet the conditions of pool.prepare",
-		"let the driver prepare the statement; pool.prepare leaves out reads that call current_setting, because all tenants would get one plan",
+		"let the driver prepare the statement; pool.prepare leaves out reads that call current_setting, because all tenants would get one plan, and reads of partitioned tables, because that plan would lock all partitions",
 	},
-	PrepareOff: {"off", "pool.prepare does not apply to the session", "set pool.mode: transaction and add a rule to pool.prepare"},
+	PrepareOff: {"off", "pool.prepare does not apply to the session", "add a rule to pool.prepare"},
 	SchemaUnknown: {
 		"schema_unknown", "pgproxy could not prove that a prepared statement would stay valid",
 		"if this lasts, follow the hint of pgproxy status",

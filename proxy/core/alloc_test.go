@@ -45,6 +45,22 @@ func TestUnopenedTransactionsAllocateNothing(t *testing.T) {
 	}
 }
 
+// TestKeyedReadsAllocateNothing is TestTransactionsAllocateNothing for reads by key, with their guards.
+func TestKeyedReadsAllocateNothing(t *testing.T) {
+	const sql = "SELECT a FROM k WHERE id = "
+	for _, client := range [][]string{{"Q " + sql + "1"}, {"P - " + sql + "$1", "B - -", "D P -", "E -", "S"}} {
+		env := newBenchEnv(t)
+		env.choose, env.terms, env.verdicts[sql[0]] = "", PrepareTerms{ByKey: true}, env.fakeEnv.Classify([]byte(sql+"1"))
+		s := startBenchSession(t, New(env), NewStatements())
+		const guard = "columns 1:16385 0:16385 1:23"
+		s.run(t, roundTripOf(t, client, append([]string{"1", "t", "columns 1:23", "1", "t", guard, "2"}, selectRow...)))
+		later := roundTripOf(t, client, append([]string{"t", guard, "1", "2"}, selectRow...))
+		if allocs := testing.AllocsPerRun(100, func() { s.run(t, later) }); allocs > 0 || env.runs[RunPrepared] < 100 || len(env.unfit) > 0 {
+			t.Errorf("%s: %v allocations, runs %v", client[0], allocs, env.runs)
+		}
+	}
+}
+
 // TestPlainReadsAllocateNothing is TestTransactionsAllocateNothing for reads that are prepared or sampled.
 func TestPlainReadsAllocateNothing(t *testing.T) {
 	unnamed := benchTransactions(t)["extended"][0]

@@ -6,8 +6,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/jackc/pgerrcode"
-
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 )
 
@@ -22,15 +20,21 @@ import (
 //     the former types.
 //  3. The client's Parse is not sent. Its ParseComplete is written when BindComplete arrives, so the client
 //     receives nothing before the server has accepted the statement.
-//  4. After an error before BindComplete, the batch runs once more as the client sent it. That hides "cached
-//     plan must not change result type", and gives any other error its usual text and place. A cancellation or
-//     timeout is forwarded, because it must end the statement. A data exception before the first row also causes a
-//     second try, because a generic plan evaluates expressions that a custom plan would have removed.
+//  4. After an error before the first row, the batch runs once more as the client sent it. That hides "cached plan must not
+//     change result type", and gives any other error its usual text and place. It also hides the errors of expressions that a
+//     custom plan would have removed. Rows that have not left the core yet are withdrawn. A cancellation or timeout is
+//     forwarded, because it must end the statement. A notice of the parser causes a second try too, because later executions
+//     would lack it.
 //  5. If the client has described the statement in an earlier batch, the columns of the connection's statement
 //     are compared with that description. If they differ, the batch runs once more too.
 //  6. No later batch may overtake the second try. So a batch with more input behind it stays unnamed, and input
 //     that arrives later waits.
 //  7. A read stays unnamed if the proxy finds that the statement may be slower when it is prepared (timed_read.go).
+//  8. After such a notice, after an error that came too late to hide, or if the second try succeeds, the statement is
+//     unfit. It is not prepared again for this version of the schema.
+//  9. A later Bind of the client's unnamed statement prepares that, with the types and columns of the connection's statement.
+//
+// guards.go checks each execution against the schema, and keyed_read.go has the rules for reads by key.
 
 // PrepareMode says what the core does with a plain read.
 type PrepareMode uint8
@@ -55,6 +59,9 @@ type PrepareTerms struct {
 	// Period changes from time to time. That limits the effect of changes that no event trigger reports, such
 	// as those of roles through other members and of the server's configuration.
 	Period uint32
+	// ByKey is true if reads by key are prepared under any PrepareMode. In the terms of a statement, it means that
+	// keyed_read.go applies. Proof is then Sharing.Schema.
+	ByKey bool
 }
 
 // ReadRun is the way in which a plain read runs.
@@ -72,13 +79,18 @@ const (
 // has a second underscore.
 const autoPrefix = sharedPrefix + "auto_"
 
-// autoStatement is a statement that the core has prepared on one connection for plain reads. Only firstRuns changes.
+// autoStatement is a statement that the core has prepared on one connection for plain reads.
 type autoStatement struct {
 	statement // result is the client's description, or 0 if the client has none
 	hash      uint32
 	terms     PrepareTerms
-	settings  []byte           // see settings.planKey
+	settings  []byte // see settings.planKey
+	guards    guards
+
+	described description      // the server's description, if the core has asked for it
+	bound     bool             // the server has completed the preparation and a first Bind
 	firstRuns [5]time.Duration // see Preparation.BeginRead
+	spent     int              // see Preparation.BeginKeyedRead
 }
 
 // definition returns the query string and the declared types from a Parse message of the statement.
@@ -87,7 +99,7 @@ func (st *statement) definition() []byte { return st.parse[pgwire.HeaderLen+len(
 // beginsPlainRead reports whether the queued messages may still become a plain read that is prepared. A read that
 // needs the primary would otherwise be sent before its batch is complete.
 func (c *Core) beginsPlainRead() bool {
-	if !c.input.hasPlainStart() || !c.exchange.pooled() || !c.exchange.atRest() {
+	if !c.input.hasPlainStart() || !c.exchange.atRest() {
 		return false
 	}
 	mode, _ := c.env.PrepareTerms()
@@ -97,12 +109,12 @@ func (c *Core) beginsPlainRead() bool {
 // prepareRead returns the prepared statement that the queued messages must use, if they are a plain read that
 // qualifies, and nil otherwise. base is the client input that starts with them.
 func (c *Core) prepareRead(base []byte) *autoStatement {
-	mode, terms := c.env.PrepareTerms()
+	st := c.input.queued[0].st
+	mode, terms := c.prepareTerms(st.verdict.Keyed && c.input.queued[0].typ == pgwire.Parse, true)
 	if mode == PrepareOff || !c.input.hasPlainShape(base) || len(base) > c.input.queuedLen {
 		return nil
 	}
-	st := c.input.queued[0].st
-	if !st.isPlainRead() || !c.exchange.atRest() && !c.exchange.atRestWithTenant() {
+	if !st.isPreparable() || !c.exchange.atRest() && !c.exchange.atRestWithTenant() {
 		return nil
 	}
 	if mode == PrepareSample {
@@ -136,7 +148,7 @@ func (c *Core) autoStatementFor(st *statement, hash uint32, terms PrepareTerms, 
 	slot := c.input.batch.slot
 	s, settings := c.exchange.conn(slot), c.settings.planKey()
 	switch {
-	case terms.Proof == 0 || terms.Proof != c.exchange.batchSharing().Proof:
+	case !terms.ByKey && (terms.Proof == 0 || terms.Proof != c.exchange.batchSharing().Proof):
 		return nil
 	case s.unnamed == st.version && st.version != 0: // the connection still has the client's statement from an earlier batch
 		return nil
@@ -145,30 +157,43 @@ func (c *Core) autoStatementFor(st *statement, hash uint32, terms PrepareTerms, 
 	}
 	var buf [len(autoPrefix) + 8]byte
 	name := strconv.AppendUint(append(buf[:0], autoPrefix...), uint64(hash), 16)
-	if have := s.names[string(name)]; have != nil && have.auto.serves(st, terms, settings) && !have.settingsDiffer {
+	have := s.names[string(name)]
+	serves := have != nil && have.auto.serves(st, terms, settings) && !have.settingsDiffer && s.hasGuard(have.auto)
+	if serves && have.auto.spent < maxSpent {
 		if !c.exchange.beginRead(have.auto) {
 			return nil
 		}
 		s.noteUse(have)
+		s.sendGuards(have.auto)
 		return have.auto
 	}
-	if !c.env.ShouldPrepare(hash, st.sqlText()) || !c.router.hasSchema(s, terms.Round) {
+	p := c.exchange.preparer(slot)
+	switch {
+	case serves: // the statement is only renewed
+	case !c.env.ShouldPrepare(hash, st.sqlText()):
+		return nil
+	case terms.ByKey && have == nil && !p.admitsKeyed(), !terms.ByKey && !c.router.hasSchema(s, terms.Round):
 		return nil
 	}
 	auto := &autoStatement{hash: hash, terms: terms, settings: settings}
+	auto.schema = c.exchange.batchSharing().Schema
+	var ok bool
+	if auto.guards.sql, ok = c.guardsFor(st, terms.ByKey); !ok || auto.guards.sql.Columns != "" && !p.allowsTwo() {
+		c.exchange.noteUnfit(auto)
+		return nil
+	}
 	if !c.exchange.beginRead(auto) {
 		return nil
 	}
 	auto.name, auto.result = string(name), st.result
 	auto.parse, auto.version = parseAs(st.parse, auto.name), c.statements.nextVersion()
-	c.exchange.preparer(slot).makeRoomFor(auto.name)
-	s.prepareAuto(auto)
+	p.prepareAuto(auto)
 	return auto
 }
 
 // serves reports whether a, which may be nil, can take the place of the client's statement st (rule 1).
 func (a *autoStatement) serves(st *statement, terms PrepareTerms, settings []byte) bool {
-	return a != nil && a.terms == terms && a.result == st.result && bytes.Equal(a.settings, settings) && bytes.Equal(a.definition(), st.definition())
+	return a != nil && a.bound && a.terms == terms && a.result == st.result && bytes.Equal(a.settings, settings) && bytes.Equal(a.definition(), st.definition())
 }
 
 // allowsQueued reports whether the session may run all queued messages now. Only a read-only session may not.
@@ -194,13 +219,56 @@ func (pl *router) hasSchema(s *server, round uint64) bool {
 	return samples != nil && samples.Primary == s.backend || pl.replayed(s.backend, round, false)
 }
 
-// prepareAuto sends the Parse message of a statement whose name is free on the connection.
-func (s *server) prepareAuto(a *autoStatement) {
-	s.inject(a.parse, pendingResponse{kind: pgwire.Parse, st: &a.statement, named: true, name: a.name, auto: a})
-	s.setVersion(a.name, a.version)
+// prepareAuto prepares a new statement and its guard on the connection.
+func (p preparer) prepareAuto(a *autoStatement) {
+	s := p.s
+	s.closeStatement(a.name + guardSuffix)
+	p.parseAuto(a, &a.statement)
 	s.names[a.name].auto = a
-	if a.result != 0 {
-		s.inject(pgwire.AppendDescribe(nil, 'S', a.name), pendingResponse{kind: pgwire.Describe, st: &a.statement, auto: a})
+	if a.result != 0 || a.terms.ByKey || !p.hasStore() {
+		s.inject(pgwire.AppendDescribe(nil, 'S', a.name), pendingResponse{kind: pgwire.Describe, name: a.name, auto: a})
+	}
+	if a.guards.sql.Columns != "" {
+		p.prepareGuard(a)
+	}
+	if !p.hasStore() {
+		p.noteAuto()
+		s.markDirty(connResettable)
+	}
+}
+
+// parseAuto sends the Parse message of st, which is a or its guard.
+func (p preparer) parseAuto(a *autoStatement, st *statement) {
+	p.makeRoomFor(st.name)
+	p.s.inject(st.parse, pendingResponse{kind: pgwire.Parse, st: st, named: true, name: st.name, auto: a})
+	p.s.setVersion(st.name, st.version)
+}
+
+// describedAuto handles the description of a new statement or its guard, which e awaits. It returns true if the batch runs
+// again (rule 5).
+func (c *Core) describedAuto(s *server, e *pendingResponse, body []byte) (again bool) {
+	a, fit := e.auto, true
+	if e.name == a.name {
+		a.described = description{types: string(s.types), result: resultOf(body)}
+		if a.result != 0 && a.described.result != a.result {
+			s.pop()
+			c.runAgain(s, a)
+			return true
+		}
+		fit = !a.terms.ByKey || allInTables(columnsOf(body))
+	} else {
+		fit = a.guards.learnKey(body, a.described.types)
+	}
+	if !fit { // this execution is still right, because the statement has just been parsed
+		c.exchange.retire(s, a)
+	}
+	return false
+}
+
+// adoptDescription applies rule 9 to a statement, which may be nil, that a message is about to use.
+func (st *statement) adoptDescription() {
+	if st != nil && st.ranAs != nil {
+		st.result, st.parse, st.ranAs = st.ranAs.result, withParameterTypes(st.parse, st.ranAs.types), nil
 	}
 }
 
@@ -209,9 +277,8 @@ func (s *server) prepareAuto(a *autoStatement) {
 func (x *exchange) sendPrepared(slot Slot, a *autoStatement, m *message, b []byte, at int) {
 	s := x.server[slot]
 	if m.typ != pgwire.Parse && m.typ != pgwire.Bind {
-		// A standby's error at Execute sends the batch to the primary anyway.
-		if x.send(slot, m, b, at, false); m.typ == pgwire.Execute && slot == Primary {
-			s.responses[len(s.responses)-1].auto = a
+		if x.send(slot, m, b, at, false); m.typ == pgwire.Execute {
+			s.allowSecondTry(a)
 		}
 		return
 	}
@@ -227,52 +294,26 @@ func (x *exchange) sendPrepared(slot Slot, a *autoStatement, m *message, b []byt
 	s.push(pendingResponse{kind: pgwire.Bind, st: m.st, changeSeq: x.input.queued[0].changeSeq, auto: a})
 }
 
+// allowSecondTry lets an error of the Execute that has just been sent for a cause a second try.
+func (s *server) allowSecondTry(a *autoStatement) {
+	if !a.terms.ByKey {
+		s.responses[len(s.responses)-1].auto = a
+	}
+}
+
 var parseComplete = pgwire.AppendEmpty(nil, pgwire.ParseComplete)
 
-// completeParse answers the client's Parse when the server has completed the Bind e (rule 3).
-func (x *exchange) completeParse(slot Slot, e *pendingResponse) {
+// completeBind is called when the server has completed the Bind e of a prepared plain read. It answers the client's Parse, if
+// the batch has one (rule 3).
+func (x *exchange) completeBind(slot Slot, e *pendingResponse) {
+	if e.auto.bound = true; e.changeSeq == 0 {
+		return
+	}
 	x.statements.confirm(e.changeSeq)
+	if e.auto.described.result != 0 {
+		e.st.ranAs = &e.auto.described
+	}
 	if x.shouldForwardResponse(slot, pgwire.ParseComplete, nil) {
 		x.toClient(slot, parseComplete)
 	}
-}
-
-// preparedReadFailed handles an error that a prepared plain read has received (rule 4). It
-// returns true if the batch runs again, and false if the client must receive the error.
-func (c *Core) preparedReadFailed(s *server, a *autoStatement, code string) (again bool) {
-	simple := c.exchange.runsParameterized()
-	if e := s.next(); e.kind == pgwire.Execute {
-		retries := pgerrcode.IsDataException(code) || simple && (s.slot == Primary || !recoveryError(code))
-		if !retries || c.exchange.resultSent() {
-			e.auto = nil // the error is handled like that of any other statement
-			return false
-		}
-	}
-	if code != pgerrcode.QueryCanceled && (code != pgerrcode.LockNotAvailable || s.slot == Standby) {
-		if simple && !mayPass(code) {
-			c.exchange.suspectStatement(a)
-		}
-		s.dropToSync()
-		c.runAgain(s, a)
-		return true
-	}
-	// The client receives no ParseComplete, and a failed Parse drops the previous unnamed statement.
-	for i := s.head; i < len(s.responses); i++ {
-		c.statements.confirmDropped(s.responses[i].changeSeq)
-	}
-	return false
-}
-
-// runAgain abandons the plain read that uses the statement a on s, and sends the client's own messages to the
-// primary.
-func (c *Core) runAgain(s *server, a *autoStatement) {
-	s.invalidate(a.name, a.version)
-	for i := s.head; i < len(s.responses); i++ {
-		c.exchange.endRead(&s.responses[i], false)
-	}
-	if s.slot == Primary { // replayOnPrimary does this for a standby
-		s.hideResponses()
-	}
-	c.env.NoteRead(a.hash, RunAgain)
-	c.replayOnPrimary()
 }

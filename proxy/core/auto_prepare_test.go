@@ -1,6 +1,7 @@
 package core
 
 import (
+	"bytes"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
 // fakePreparation is the Preparation of fakeEnv. In PrepareOn it prepares every plain read at once.
@@ -29,9 +31,19 @@ func (p *fakePreparation) ReplacesConstants() bool         { return p.constants 
 func (*fakePreparation) NoteParameters(int)                {}
 func (p *fakePreparation) NoteUnfit(hash uint32, _ uint64) { p.unfit = append(p.unfit, hash) }
 
-func (*fakePreparation) FindParameters(sql []byte, found *lb.Constants) bool {
+func (*fakePreparation) FindParameters(sql []byte, _ bool, found *lb.Constants) bool {
 	return found.Find(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
 }
+
+func (*fakePreparation) Guards(sql []byte, byKey bool) (lb.Guards, bool) {
+	settings := lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}
+	if byKey {
+		return lb.KeyGuards(sql, settings)
+	}
+	return lbtest.Catalog(lbtest.Schema{}).TableGuards(sql, settings)
+}
+
+func (p *fakePreparation) BeginKeyedRead(*[5]time.Duration, *int) { p.timing = true }
 
 func (p *fakePreparation) NoteRead(_ uint32, run ReadRun) { p.runs[run]++ }
 
@@ -65,6 +77,41 @@ func TestPreparedReadSimulation(t *testing.T) {
 	}
 	if runs[RunPrepared] < 3000 || runs[RunAgain] < 300 {
 		t.Errorf("%d reads were prepared and %d ran again; the simulation covers too little", runs[RunPrepared], runs[RunAgain])
+	}
+}
+
+// TestPreparedReadSimulationInSessionMode is TestPreparedReadSimulation for TestSimulation.
+func TestPreparedReadSimulationInSessionMode(t *testing.T) {
+	prepared, again := 0, 0
+	for seed := range uint64(400) {
+		if !t.Run("", func(t *testing.T) {
+			s := simulate(t, seed, withPlainReads)
+			prepared, again = prepared+s.env.runs[RunPrepared], again+s.env.runs[RunAgain]
+		}) {
+			return
+		}
+	}
+	if prepared < 1000 || again < 150 {
+		t.Errorf("%d reads were prepared and %d ran again; the simulation covers too little", prepared, again)
+	}
+}
+
+// TestLateErrorIsHidden checks that a row is withdrawn if an error follows it in the same input.
+func TestLateErrorIsHidden(t *testing.T) {
+	p := newPlay(t)
+	p.env.prepareMode, p.env.terms, p.env.constants = PrepareOn, PrepareTerms{Proof: 1}, true
+	p.core.Attach(Primary, Attachment{Backend: "h1", ID: 1, Fresh: true})
+	query := clientMessage(t, "Q SELECT a FROM t")
+	p.core.Client(query)
+	p.core.ToServer(Primary).Take(nil, query)
+	var in []byte
+	for _, m := range []string{"1", "t", "T a", "2", "T a", "row 1", "E P0001", "Z I"} {
+		in = append(in, serverMessage(t, m)...)
+	}
+	p.core.Server(Primary, in)
+	client, server := bytes.Join(p.core.ToClient().Take(nil, in), nil), bytes.Join(p.core.ToServer(Primary).Take(nil, in), nil)
+	if got := decode(client, true); !slices.Equal(got, []string{"T"}) || !bytes.Equal(server, query) {
+		t.Errorf("the client receives %q and the server %q, want only the description, and the client's query", got, decode(server, false))
 	}
 }
 

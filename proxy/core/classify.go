@@ -30,6 +30,7 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 		name = significant(name)
 		m.st = n.lookup(name)
 		n.reclassify(m.st)
+		m.st.adoptDescription()
 		m.name, m.keepsPortal = m.st.nameOr(name), len(portal) > 0
 		n.bindPortal(portal, m.st)
 	case pgwire.Describe, pgwire.Close:
@@ -47,6 +48,7 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 		}
 		m.stmt, name = true, significant(name)
 		m.st = n.lookup(name)
+		m.st.adoptDescription()
 		m.name = m.st.nameOr(name)
 		if typ == pgwire.Close {
 			m.changeSeq = n.change(m.name, nil)
@@ -117,7 +119,7 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 	if sql, types, whole := pgwire.CString(rest); whole {
 		st.verdict, st.schema = n.env.Classify(sql), n.schema
 		m.wellFormed = isList(types, 4) && n.settings.isSQLText(st.verdict, b[pgwire.HeaderLen:len(b)-len(types)])
-		st.userTypes = hasUserType(types)
+		st.userTypes = hasType(types, func(oid uint32) bool { return oid >= firstUserOID })
 		st.lastValue = n.store != nil && isLastvalQuery(st.verdict)
 		if _, size, _, _ := pgwire.Header(b); size == len(b) {
 			if st.verdict.WaitsForLSN {
@@ -142,11 +144,13 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 	}
 }
 
-// hasUserType reports whether the parameter type list of a Parse message contains a user-defined type.
-func hasUserType(types []byte) bool {
-	const firstUserOID = 16384 // FirstNormalObjectId in the PostgreSQL source
+// firstUserOID is the lowest OID of a user-defined object (FirstNormalObjectId in the PostgreSQL source).
+const firstUserOID = 16384
+
+// hasType reports whether the parameter type list of a Parse message contains a type that matches.
+func hasType(types []byte, matches func(oid uint32) bool) bool {
 	for i := 2; i+4 <= len(types); i += 4 {
-		if binary.BigEndian.Uint32(types[i:]) >= firstUserOID {
+		if matches(binary.BigEndian.Uint32(types[i:])) {
 			return true
 		}
 	}

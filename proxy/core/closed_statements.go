@@ -3,6 +3,7 @@ package core
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 )
@@ -12,7 +13,7 @@ import (
 // connection's statements with the session's, and closes those that the session no longer has:
 //
 //  1. Before a batch, if the session has dropped at least one statement for every sweepRatio that the connection has, or
-//     if the batch may read pg_prepared_statements.
+//     if the batch may read pg_prepared_statements. That batch does not find the statements of auto_prepare.go either.
 //  2. While the connection is idle, if the session has also dropped at least minIdleSweep statements.
 //
 // A comparison therefore takes constant time for each dropped statement, and needs no list of their names. In transaction
@@ -28,8 +29,9 @@ func (n *statements) droppedSince(s *server) int { return int(n.dropped - s.drop
 // sweepBeforeBatch applies rule 1. No client message may be in flight on s. listed is true if the batch may read
 // pg_prepared_statements.
 func (n *statements) sweepBeforeBatch(s *server, listed bool) {
-	if dropped := n.droppedSince(s); dropped > 0 && n.store == nil && (listed || dropped*sweepRatio >= len(s.names)) {
-		n.closeDropped(s)
+	dropped := n.droppedSince(s)
+	if n.store == nil && (dropped > 0 && (listed || dropped*sweepRatio >= len(s.names)) || listed && n.hasAuto) {
+		n.closeDropped(s, listed)
 	}
 }
 
@@ -44,8 +46,9 @@ func (c *Core) sweepIdle(slot Slot) {
 	}
 }
 
-// closeDropped closes the statements on s that the session no longer has.
-func (n *statements) closeDropped(s *server) {
+// closeDropped closes the statements on s that the session no longer has. It keeps those for plain reads, unless
+// listed is true.
+func (n *statements) closeDropped(s *server, listed bool) {
 	s.droppedSeen = n.dropped
 	if s.mostNames = max(s.mostNames, len(s.names)); len(s.names) < s.mostNames/sweepRatio {
 		// The time to iterate over a map depends on the largest size that it has had.
@@ -53,7 +56,7 @@ func (n *statements) closeDropped(s *server) {
 	}
 	var names []string
 	for name := range s.names {
-		if n.known[name] == nil {
+		if n.known[name] == nil && (listed || !strings.HasPrefix(name, autoPrefix)) {
 			names = append(names, name)
 		}
 	}

@@ -4,21 +4,15 @@ import (
 	"encoding/binary"
 	"strconv"
 
-	"github.com/jackc/pgerrcode"
-
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// With constants: true in pool.prepare, a simple query that is a plain read runs through a prepared statement too. The
-// constants whose values vary become its parameters. The rules of auto_prepare.go apply, and also these:
+// With constants: true in pool.prepare, a simple query that is a plain read runs through a prepared statement too, and so
+// does a read by key. The constants whose values vary become its parameters. The rules of auto_prepare.go apply.
 //
-//  1. The server receives Bind, Describe, Execute and Sync. Without BindComplete, their responses are those of a simple
-//     query. The session loses its unnamed statement, as it does with any simple query.
-//  2. After any error before the first row, except a cancellation or timeout, the client's query runs. So does it after
-//     a notice of the parser or the planner, which later executions would lack.
-//  3. After such a notice, or if the client's query succeeds despite such an error, the statement is not prepared again for
-//     this version of the schema.
+// The server receives Bind, Describe, Execute and Sync. Without BindComplete, their responses are those of a simple query. The
+// session loses its unnamed statement, as it does with any simple query.
 
 // parameterized is the memory in which the core turns a simple query into a statement with parameters.
 type parameterized struct {
@@ -33,26 +27,23 @@ func (in *input) isSimpleQuery() bool {
 
 // prepareQuery is prepareRead for a queue for which isSimpleQuery is true.
 func (c *Core) prepareQuery(base []byte) *autoStatement {
-	if !c.env.ReplacesConstants() {
+	m, ruled := &c.input.queued[0], c.env.ReplacesConstants()
+	if !ruled && !m.verdict.Keyed || !isPreparable(m.verdict) || m.n != len(base) || m.n > maxPlainRead || !c.exchange.atRest() && !c.exchange.atRestWithTenant() ||
+		c.exchange.conn(c.input.batch.slot).input != inputMessages {
 		return nil
 	}
-	m := &c.input.queued[0]
-	if !isPlainRead(m.verdict) || m.verdict.ReadsSetting || m.n != len(base) || m.n > maxPlainRead || !c.exchange.atRest() && !c.exchange.atRestWithTenant() ||
-		c.exchange.conn(c.input.batch.slot).input != inputMessages {
+	mode, terms := c.prepareTerms(m.verdict.Keyed, ruled)
+	if mode != PrepareOn {
 		return nil
 	}
 	if c.buffers.query == nil {
 		c.buffers.query = new(parameterized)
 	}
 	q, sql := c.buffers.query, m.sqlText(base)
-	if m.n != pgwire.HeaderLen+len(sql)+1 || !c.env.FindParameters(sql, &q.found) {
+	if m.n != pgwire.HeaderLen+len(sql)+1 || !c.env.FindParameters(sql, terms.ByKey, &q.found) {
 		return nil
 	}
 	q.st.parse = appendParameterizedParse(q.st.parse[:0], sql, q.found.List)
-	mode, terms := c.env.PrepareTerms()
-	if mode != PrepareOn { // the configuration has just been reloaded
-		return nil
-	}
 	auto := c.prepareStatement(&q.st, terms, base)
 	if auto != nil {
 		c.env.NoteParameters(len(q.found.List))
@@ -101,7 +92,7 @@ var (
 )
 
 // sendParameterized replaces send for the Query m, whose bytes are b. It runs the statement a with the given constants
-// of the query (rule 1).
+// of the query.
 func (x *exchange) sendParameterized(slot Slot, a *autoStatement, m *message, b []byte, constants []lb.Constant) {
 	s := x.server[slot]
 	x.statements.confirm(m.changeSeq)
@@ -110,35 +101,6 @@ func (x *exchange) sendParameterized(slot Slot, a *autoStatement, m *message, b 
 	s.out.write(describeMessage)
 	s.push(pendingResponse{kind: pgwire.Describe})
 	x.send(slot, &message{typ: pgwire.Execute, verdict: m.verdict}, executeMessage, -1, false)
-	s.responses[len(s.responses)-1].auto = a
+	s.allowSecondTry(a)
 	x.send(slot, &message{typ: pgwire.Sync}, syncMessage, -1, false)
-}
-
-// runsParameterized reports whether the prepared plain read in flight stands for a simple query.
-func (x *exchange) runsParameterized() bool {
-	return len(x.replay.messages) > x.replay.done && x.replay.messages[x.replay.done].typ == pgwire.Query
-}
-
-// mayPass reports whether an error with this SQLSTATE may be due to the state of its server rather than to the statement.
-func mayPass(code string) bool {
-	return recoveryError(code) && code != pgerrcode.FeatureNotSupported || code == pgerrcode.LockNotAvailable
-}
-
-// suspectStatement records that the client's query is about to run, because the statement a has failed.
-func (x *exchange) suspectStatement(a *autoStatement) { x.writableCold().suspect = a }
-
-// judgeSuspect is called when a client batch has ended. It applies rule 3 if that was the client's query.
-func (x *exchange) judgeSuspect(failed bool) {
-	a := x.cold.suspect
-	if a == nil {
-		return
-	}
-	if x.cold.suspect = nil; !failed {
-		x.noteUnfit(a)
-	}
-}
-
-// noteUnfit keeps the statement a from being prepared again (rule 3).
-func (x *exchange) noteUnfit(a *autoStatement) {
-	x.env.NoteUnfit(a.hash, a.terms.Proof)
 }

@@ -81,7 +81,6 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 	}
 	var auto *autoStatement // the statement that a plain read uses in place of the unnamed one
 	switch {
-	case !c.exchange.pooled():
 	case c.input.mayBePlainRead():
 		auto, c.input.batch.examined = c.prepareRead(b[pos:]), true
 	case c.input.isSimpleQuery():

@@ -111,8 +111,9 @@
 //     It also follows the SQL commands that create and drop them (renames.go), and closes a dropped
 //     statement on each connection (closed_statements.go).
 //     With pool.prepare, a plain read (plain_read.go) of the unnamed statement runs through a statement that
-//     the core has prepared (auto_prepare.go), and so does a simple query (constants.go). The proxy times these
-//     reads (timed_read.go).
+//     the core has prepared (auto_prepare.go), and so does a simple query (constants.go). A read by key needs no
+//     rule (keyed_read.go). Guards check these reads against the schema (guards.go), a failed one runs again as it was
+//     sent (second_try.go), and the proxy times them (timed_read.go).
 //   - settings tracks the client's settings (settings.go) and applies them to other connections
 //     (apply_settings.go). It also tracks LISTEN channels (channels.go), reported parameters
 //     (reported_params.go, server_params.go) and pins (pins.go, pin_counts.go, precaution.go, state_query.go).

@@ -149,7 +149,7 @@ type Consistency interface {
 	SchemaRound() uint64
 }
 
-// Preparation decides which plain reads a session in transaction mode prepares (auto_prepare.go, constants.go). It
+// Preparation decides which plain reads a session prepares (auto_prepare.go, constants.go). It
 // counts them, and times them to find statements that are slower when they are prepared.
 type Preparation interface {
 	// PrepareTerms is called for each batch that may be a plain read.
@@ -157,23 +157,28 @@ type Preparation interface {
 	// ShouldPrepare is called for a plain read that its server connection has not prepared. hash is a
 	// checksum of the statement.
 	ShouldPrepare(hash uint32, sql []byte) bool
+	// Guards returns the guards for a statement that is about to be prepared, or false if it cannot be guarded.
+	Guards(sql []byte, byKey bool) (lb.Guards, bool)
 	// NoteRead is called with the way in which a plain read runs.
 	NoteRead(hash uint32, run ReadRun)
-	// ReplacesConstants reports whether the session's simple queries may be prepared.
+	// ReplacesConstants reports whether a rule of pool.prepare covers the session's simple queries.
 	ReplacesConstants() bool
 	// FindParameters sets found.List to the constants of a plain read that are to become parameters. It returns false
 	// if the query must run unchanged.
-	FindParameters(sql []byte, found *lb.Constants) bool
+	FindParameters(sql []byte, byKey bool, found *lb.Constants) bool
 	// NoteParameters is called with the number of constants that were replaced in a query that runs prepared.
 	NoteParameters(n int)
-	// NoteUnfit is called under rule 3 of constants.go. ShouldPrepare must then refuse the hash while
-	// PrepareTerms.Proof is proof.
-	NoteUnfit(hash uint32, proof uint64)
+	// NoteUnfit is called under rule 8 of auto_prepare.go. ShouldPrepare must then refuse the hash while
+	// Sharing.Schema is schema.
+	NoteUnfit(hash uint32, schema uint64)
 	// BeginRead is called before a plain read is sent that could use a prepared statement. It returns false if the read
 	// must run as the client sent it. first is storage for the timer that lasts as long as the connection's statement.
 	// The timer may use it only during this call and the matching call of EndRead.
 	BeginRead(hash uint32, first *[5]time.Duration) (prepared bool)
-	// EndRead is called at most once for the last call of BeginRead, when the server has ended that read. It is not called
+	// BeginKeyedRead takes the place of BeginRead for a read by key. spent counts the executions of the connection's
+	// statement. EndRead adds to it if the read was slow.
+	BeginKeyedRead(first *[5]time.Duration, spent *int)
+	// EndRead is called at most once for the last call of these two, when the server has ended that read. It is not called
 	// if the connection is lost. timedOut is true if a timeout or a cancel request has ended the read.
 	EndRead(timedOut bool)
 }

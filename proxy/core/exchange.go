@@ -41,7 +41,7 @@ type coldState struct {
 	missed   missedContext
 	retimed  retimedTx
 	long     *longStatement // long statement being streamed to the server, or nil
-	// suspect is the prepared statement in whose place the client's simple query is running, or nil (constants.go).
+	// suspect is the prepared statement in whose place the client's own messages are running, or nil (second_try.go).
 	suspect *autoStatement
 	damage  *damage // see inspectDamage
 	// deferred holds messages for the client that must wait until a partly forwarded server message is

@@ -13,9 +13,10 @@ import (
 //  2. No client message is in flight, any transaction is unopened (unopened_tx.go), and the session has none of
 //     pinReads. So an error undoes nothing, there is no snapshot or SET LOCAL, and no temporary table hides a table.
 //     atRestWithTenant describes the one exception.
-//  3. The statement is proven to change nothing, so it may run twice. It does not use the clock, because Parse
-//     turns 'now' into a constant. It calls no function whose result a plan would keep (lb.Verdict.Folds).
-//  4. The statement reads no setting, because the plan for one tenant would serve all others (lb.Verdict.ReadsSetting).
+//  3. The statement is proven to change nothing, so it may run twice. It has no constant such as 'now', and calls
+//     no function whose result a plan would keep (lb.Verdict.Folds).
+//  4. The statement reads no setting, because the plan for one tenant would serve all others (lb.Verdict.ReadsSetting). It
+//     reads no partitioned table, because a generic plan would lock all partitions.
 
 // The only Describe and Execute messages that a plain read can have.
 const (
@@ -35,7 +36,7 @@ func (in *input) mayBePlainRead() bool {
 // hasPlainStart reports whether the queue may be the beginning of a plain read, and lacks at least its Sync.
 func (in *input) hasPlainStart() bool {
 	st, last := in.queued[0].st, &in.queued[len(in.queued)-1]
-	return st != nil && st.name == "" && st.isPlainRead() && len(in.queued) <= 4 && !in.batch.begun() && (last.st == st || last.portal == st)
+	return st != nil && st.name == "" && st.isPreparable() && len(in.queued) <= 4 && !in.batch.begun() && (last.st == st || last.portal == st)
 }
 
 // hasPlainShape reports whether a queue for which mayBePlainRead is true meets condition 1. base is the client
@@ -60,12 +61,15 @@ func (x *exchange) atRest() bool {
 		len(x.replay.messages) == 0 && x.replayComplete() && !x.input.batch.large && !x.tooLarge(x.input.queuedLen)
 }
 
-// isPlainRead reports whether the statement meets conditions 3 and 4 and is short enough.
-func (st *statement) isPlainRead() bool {
-	return isPlainRead(st.verdict) && !st.verdict.ReadsSetting && st.parse != nil && len(st.parse) <= maxPlainRead
+// isPreparable reports whether the statement meets conditions 3 and 4 and is short enough.
+func (st *statement) isPreparable() bool {
+	return isPreparable(st.verdict) && st.parse != nil && len(st.parse) <= maxPlainRead
 }
+
+// isPreparable reports whether a statement with the verdict v meets conditions 3 and 4.
+func isPreparable(v *lb.Verdict) bool { return isPlainRead(v) && !v.ReadsSetting && !v.Partitions }
 
 // isPlainRead reports whether a statement with the verdict v meets condition 3.
 func isPlainRead(v *lb.Verdict) bool {
-	return v.Quiet && v.Clean && v.Statements == 1 && v.Effects == 0 && !v.Asks && !v.MovesMeaning && !v.Clock && !v.Folds && v.Show == ""
+	return v.Quiet && v.Clean && v.Statements == 1 && v.Effects == 0 && !v.Asks && !v.MovesMeaning && !v.Folds && v.Show == ""
 }

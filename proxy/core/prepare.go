@@ -106,10 +106,16 @@ func (p preparer) ensureStatement(name string, st *statement) string {
 // statements than the limit allows.
 func (p preparer) makeRoom() {
 	s := p.s
-	for p.store != nil && len(s.shared) >= max(int(p.perConn), 1) && !p.replaying {
+	for !p.hasRoomFor(1) && !p.replaying {
 		s.closeStatement(s.leastRecentlyUsed())
 	}
 }
+
+// hasRoomFor reports whether the connection may have n more statements with pgproxy's names.
+func (p preparer) hasRoomFor(n int) bool { return len(p.s.shared)+n <= max(int(p.perConn), 1) }
+
+// allowsTwo reports whether the connection may have a statement and its guard at the same time.
+func (p preparer) allowsTwo() bool { return p.perConn >= 2 }
 
 // makeRoomFor frees a shared name on the connection, and makes room for a statement of that name.
 func (p preparer) makeRoomFor(name string) {
@@ -195,9 +201,9 @@ func (p preparer) ensureForLong(m message, b []byte) {
 }
 
 // queriesPrepared reports whether the message may read pg_prepared_statements in session mode, where that
-// view should list the client's statements.
+// view should list the client's statements and no others.
 func (n *statements) queriesPrepared(m *message, b []byte) bool {
-	if n.store != nil || len(n.known) == 0 {
+	if n.store != nil || len(n.known) == 0 && (!n.hasAuto || m.verdict == nil || m.verdict.Keyed) {
 		return false
 	}
 	return lb.Mentions(m.sqlText(b), "pg_prepared_statements")

@@ -47,7 +47,7 @@ func (c *Core) Server(slot Slot, b []byte) int {
 			// message was split across reads.
 			body = body[:errorPrefixLen-pgwire.HeaderLen]
 		}
-		if typ == pgwire.ErrorResponse && unread.set && isFatal(body) {
+		if typ == pgwire.ErrorResponse && unread.set && (isFatal(body) || s.mayHide(body)) {
 			c.exchange.withdrawRows(unread)
 		}
 		before := c.exchange.beforeRows()
@@ -160,10 +160,8 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 			s.noteWarning(body)
 			return false
 		}
-		if internal && e.auto != nil && c.exchange.runsParameterized() {
-			c.exchange.noteUnfit(e.auto)
-			c.runAgain(s, e.auto)
-			return false
+		if internal && e.auto != nil {
+			return c.preparedReadNotice(s, e)
 		}
 		s.commitUnconfirmed = s.commitUnconfirmed || slot == Primary && !internal && cancelledWait(body)
 		forward := !internal && !s.hidesNotice(body) && (slot == Primary || e != nil)
@@ -184,8 +182,7 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	if e == nil {
 		return slot == Primary // the core expects no response, but the client may understand the message
 	}
-	if e.auto != nil && (typ == pgwire.RowDescription || typ == pgwire.NoData) && resultOf(body) != e.auto.result {
-		c.runAgain(s, s.pop().auto)
+	if e.auto != nil && e.name != "" && (typ == pgwire.RowDescription || typ == pgwire.NoData) && c.describedAuto(s, e, body) {
 		return false
 	}
 	forward := !e.hidden

@@ -161,6 +161,9 @@ func withParameterTypes(parse []byte, types string) []byte {
 	return out
 }
 
+// columnFieldsLen is the size of the fields that follow the name of a column in a RowDescription.
+const columnFieldsLen = 18
+
 // resultOf returns a nonzero hash of the columns in a RowDescription body. An empty body represents NoData.
 // The hash covers column names and types, which PostgreSQL also compares. It omits the source tables, and the
 // format codes, which apply only to portals.
@@ -173,13 +176,13 @@ func resultOf(body []byte) uint64 {
 	}
 	for len(rest) > 0 {
 		name, column, ok := pgwire.CString(rest)
-		if !ok || len(column) < 18 {
+		if !ok || len(column) < columnFieldsLen {
 			h.Write(rest)
 			break
 		}
 		h.Write(name)
 		h.Write(column[6:16])
-		rest = column[18:]
+		rest = column[columnFieldsLen:]
 	}
 	return max(h.Sum64(), 1)
 }

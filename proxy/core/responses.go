@@ -95,8 +95,8 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		x.statements.confirm(e.changeSeq)
 		return true, false
 	case pgwire.BindComplete:
-		if e.auto != nil && e.changeSeq != 0 {
-			x.completeParse(slot, e)
+		if e.auto != nil {
+			x.completeBind(slot, e)
 		}
 		return true, false
 	case pgwire.CloseComplete:
@@ -387,7 +387,7 @@ func (x *exchange) skipToSync(slot Slot) {
 // of the primary, and reach the client under the rules of server_params.go. e is the oldest pending response, or nil.
 func (x *exchange) handleParameterStatus(slot Slot, e *pendingResponse, body []byte) bool {
 	// An error in a statement that the core prepares again aborts the client's transaction, which undoes its settings.
-	internal := e != nil && e.hidden && !(e.awaited && e.failed && !x.replay.pending)
+	internal := e != nil && e.hidden && e.auto == nil && !(e.awaited && e.failed && !x.replay.pending)
 	forward := !internal && (slot == Primary || e != nil && x.txOnStandby.sets && x.answeringStandbyTx())
 	name, value, ok := pgwire.ReadParameterStatus(body)
 	if !ok {

@@ -194,7 +194,7 @@ func (pl *router) preparation(m *message, v *lb.Verdict, prepared bool) routing.
 		return routing.ByProxy
 	case m.typ == pgwire.Bind && m.name != "", v.Effects == lb.EffectExecute:
 		return routing.ByClient
-	case v.ReadsSetting:
+	case v.ReadsSetting, v.Partitions:
 		return routing.Ineligible
 	case pl.exchange.outsideServerTx(), pl.exchange.atRestWithTenant():
 	case pl.cause.reason != routing.Transaction || !isIndependentRead(v):
@@ -211,7 +211,7 @@ func (pl *router) preparation(m *message, v *lb.Verdict, prepared bool) routing.
 		return routing.Ineligible
 	case m.typ == pgwire.Query && isPlainRead(v):
 		return routing.SimpleQuery
-	case m.st == nil || m.st.verdict == nil || !m.st.isPlainRead():
+	case m.st == nil || m.st.verdict == nil || !m.st.isPreparable():
 		return routing.Ineligible
 	}
 	return routing.None

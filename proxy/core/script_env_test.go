@@ -101,6 +101,8 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 		e.untilWrite, e.readsAlone = true, true
 	case "constants":
 		e.constants = true
+	case "by-key":
+		e.terms.ByKey = true
 	case "now":
 		e.now = time.Duration(number()) * time.Millisecond
 	case "absent":

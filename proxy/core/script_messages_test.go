@@ -70,6 +70,18 @@ func serverMessage(t testing.TB, line string) []byte {
 	case "value": // a DataRow with one column
 		body := binary.BigEndian.AppendUint32([]byte{0, 1}, uint32(len(rest)))
 		return pgwire.AppendMessage(nil, pgwire.DataRow, append(body, rest...))
+	case "columns": // a RowDescription; each argument has the OIDs of a column's table and type, as in 16384:23
+		columns := strings.Fields(rest)
+		body := []byte{0, byte(len(columns))}
+		for _, c := range columns {
+			var table, typ uint32
+			if _, err := fmt.Sscanf(c, "%d:%d", &table, &typ); err != nil {
+				t.Fatal(err)
+			}
+			body = append(binary.BigEndian.AppendUint32(append(body, 'c', 0), table), 0, 1)
+			body = append(binary.BigEndian.AppendUint32(body, typ), make([]byte, 8)...)
+		}
+		return pgwire.AppendMessage(nil, pgwire.RowDescription, body)
 	case "garbage":
 		return make([]byte, pgwire.HeaderLen)
 	case "WARNING":

@@ -54,6 +54,7 @@ import (
 //	    until-write        balance.transactions is until_write
 //	    reads-alone        the same, and reads need no transaction on a server
 //	    constants          pool.prepare covers simple queries
+//	    by-key             pool.prepare_by_key is on
 //	    volatile           the only function that writes from now on
 //	    reading            the catalog is being read
 //	    absent             there is no primary (on or off)
@@ -112,7 +113,7 @@ func newPlay(t testing.TB) *play {
 		t.Fatal(err)
 	}
 	env := &fakeEnv{classifier: classifier, proof: 1, samples: &cluster.Samples{Primary: "h1", Timeline: 1}}
-	env.catalog = lbtest.Catalog(lbtest.Schema{Tables: []string{"t", "u2", "unlogged"}, Functions: []lbtest.Function{
+	env.catalog = lbtest.Catalog(lbtest.Schema{Tables: []string{"t", "u2", "unlogged"}, Keyed: []string{"k"}, Functions: []lbtest.Function{
 		{Name: "count"},
 		{Name: "lower"},
 		{Name: "now"},
@@ -127,7 +128,9 @@ func newPlay(t testing.TB) *play {
 		{Name: "newer"},
 		{Name: "current_setting"},
 	}})
-	return &play{core: New(env), env: env}
+	p := &play{core: New(env), env: env, start: Start{MaxStatements: 100}}
+	p.core.statements.setStore(nil, p.start.MaxStatements)
+	return p
 }
 
 func (p *play) command(t *testing.T, d *datadriven.TestData) string {

@@ -16,7 +16,7 @@ import (
 // server.
 func TestSimulation(t *testing.T) {
 	for seed := range uint64(5000) {
-		if !t.Run("", func(t *testing.T) { simulate(t, seed) }) {
+		if !t.Run("", func(t *testing.T) { simulate(t, seed, nil) }) {
 			return
 		}
 	}
@@ -52,7 +52,8 @@ type simulation struct {
 	alwaysMovable bool
 }
 
-func simulate(t *testing.T, seed uint64) {
+// simulate runs one simulation and returns its session. extend is as for simulatePooled.
+func simulate(t *testing.T, seed uint64, extend func(s *simulation, script, reads []string) []string) *simulation {
 	r := rand.New(rand.NewPCG(seed, 0))
 	s := &simulation{play: newPlay(t), t: t, replayed: new(int), losses: -1, r: r, data: &modelData{history: []int{0}}, faults: seed%2 == 1}
 	s.env.choose, s.env.untilWrite = "h2", seed%4 > 1
@@ -63,7 +64,11 @@ func simulate(t *testing.T, seed uint64) {
 	for slices.ContainsFunc(script, weakerWhenPooled) || needsPortalMoved(script) {
 		script = randomScript(r)
 	}
+	if extend != nil {
+		script = extend(s, script, []string{"SELECT d FROM t", "SELECT bad FROM t", "SELECT n FROM t", "SELECT * FROM w0"})
+	}
 	s.run(seed, script)
+	return s
 }
 
 // run sends the script through the session, and compares the responses with those of a single server.

@@ -28,7 +28,7 @@ type Start struct {
 	// connection for only one transaction, and its settings and prepared statements are restored on the next
 	// connection. If Statements is nil, the session does not release its connections between transactions.
 	Statements *Statements
-	// MaxStatements limits the number of shared prepared statements that a connection keeps.
+	// MaxStatements limits the number of prepared statements with pgproxy's names that a connection keeps.
 	MaxStatements int
 	// Renames is true if the session may be given connections that were opened with an application_name other
 	// than AppName.

@@ -30,6 +30,7 @@ type statement struct {
 	shared *sharedStatement
 	// result is the hash of the statement's result columns, or 0 if they are unknown. See resultOf.
 	result uint64
+	ranAs  *description    // see adoptDescription
 	config *configCalls    // cached list of the settings that the statement's set_config calls change
 	inText *settingsInText // nil until it is needed
 	// retainedBytes and unretained record what this statement has added to the session's totals of the same
@@ -116,7 +117,7 @@ type statements struct {
 	settings *settings
 	schema   uint64      // current schema version, recorded in newly classified statements
 	store    *Statements // statements shared in transaction mode; nil in session mode
-	perConn  int32       // maximum number of shared statements per server connection
+	perConn  int32       // maximum number of statements with pgproxy's names per server connection
 	// versionsLeft is the number of statement versions (see statement.version) that the session has reserved
 	// from store and not used yet. In session mode there is no store, and versions only need to be unique
 	// within the session.
@@ -124,6 +125,7 @@ type statements struct {
 
 	rejections []rejection
 	readOnly   bool // the session is read-only, so none of its statements can write
+	hasAuto    bool // in session mode, the core has prepared a statement for a plain read
 	renaming   renaming
 	dropped    uint32 // counts the named statements that the session has dropped; may wrap (closed_statements.go)
 
@@ -399,6 +401,9 @@ func (n *statements) setStore(store *Statements, perConn int) {
 
 // hasStore reports whether the session shares its prepared statements, which it does in transaction mode.
 func (n *statements) hasStore() bool { return n.store != nil }
+
+// noteAuto records that a connection of this session, which is in session mode, has an autoStatement.
+func (n *statements) noteAuto() { n.hasAuto = true }
 
 // setSchema sets the schema version under which the client's next statements are parsed.
 func (n *statements) setSchema(schema uint64) { n.schema = schema }

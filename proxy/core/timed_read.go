@@ -8,7 +8,11 @@ import (
 
 // beginRead reports whether the queued plain read may use the statement a, and lets the proxy time the read.
 func (x *exchange) beginRead(a *autoStatement) bool {
-	x.input.batch.timed = true
+	if x.input.batch.timed = true; a.terms.ByKey {
+		a.spent++
+		x.env.BeginKeyedRead(&a.firstRuns, &a.spent)
+		return true
+	}
 	return x.env.BeginRead(a.hash, &a.firstRuns)
 }
 
@@ -22,7 +26,7 @@ func (x *exchange) endRead(last *pendingResponse, timedOut bool) {
 }
 
 // endFailedRead ends the timed read on s, if there is one, when the client is about to receive the error with the given body.
-// The timeout of a lock counts too, because a generic plan waits for partitions that the read does not need.
+// The timeout of a lock counts too, because a generic plan may call a function that the read does not need.
 func (x *exchange) endFailedRead(s *server, body []byte) {
 	if last := s.next(); last != nil && last.timed {
 		code := string(pgwire.ErrorField(body, 'C'))

@@ -170,7 +170,7 @@ func (x *exchange) endUnopened() {
 // isIndependentRead reports whether a statement is proven to do the same inside and outside a READ COMMITTED
 // transaction that has not written. A result that depends on the server may also depend on the connection or the
 // transaction, as that of pg_backend_pid or pg_locks does.
-func isIndependentRead(v *lb.Verdict) bool { return v.Read && !v.NeedsTx && isPlainRead(v) }
+func isIndependentRead(v *lb.Verdict) bool { return v.Read && !v.NeedsTx && !v.Clock && isPlainRead(v) }
 
 // runsAlone reports whether the messages are a whole batch that may run under rule 2, and returns the verdict on its
 // first read, if it has one. The catalog must be current, because a statement that has begun to write would commit.

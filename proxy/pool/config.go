@@ -28,12 +28,14 @@ type Config struct {
 	Idle     time.Duration `yaml:"idle"`     // idle time after which a server connection is closed
 	Lifetime time.Duration `yaml:"lifetime"` // age after which a connection is no longer reused; 0 means no limit
 	Connects int           `yaml:"connects"` // maximum number of concurrent logins on one backend
-	// Statements limits the prepared statements that a server connection keeps in transaction mode. The least
+	// Statements limits the prepared statements that a server connection keeps under pgproxy's names. The least
 	// recently used one is evicted first.
 	Statements int `yaml:"statements"`
 	// Prepare lists the sessions whose repeated reads are prepared. It is a pointer, so that Config stays
 	// comparable. Use PrepareRules to read it.
 	Prepare *[]PrepareRule `yaml:"prepare"`
+	// PrepareByKey prepares repeated reads by a unique key, with or without an entry in Prepare.
+	PrepareByKey bool `yaml:"prepare_by_key"`
 	// AddHost appends the client's address to the application_name that the server sees.
 	AddHost bool `yaml:"application_name_add_host"`
 }
@@ -94,7 +96,7 @@ type HoldConfig struct {
 func Default() Config {
 	return Config{
 		Mode: Session, Size: 50, Wait: 10 * time.Second, Idle: 10 * time.Minute, Lifetime: time.Hour,
-		Connects: 16, Statements: 500,
+		Connects: 16, Statements: 500, PrepareByKey: true,
 	}
 }
 

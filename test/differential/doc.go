@@ -16,6 +16,10 @@
 // TestRenames draws pipelines that create, replace, drop and run two prepared statements, in SQL and in the protocol's own
 // messages. -seed and -random apply to it too.
 //
+// TestKeyedReads draws reads by key, which pgproxy prepares by default, around schema changes that it is not told of. They
+// include new types, views, partitions and hiding tables, with or without a wait for their lock, and changes of roles and
+// of the server's configuration. -seed and -random apply to it too.
+//
 // TestUnfixedColumns runs a prepared FETCH or EXECUTE on another connection.
 //
 // TestHousekeeping and TestRefusedBatches check the answers to a reset, to SET and to a failed transaction while the pool is full.

@@ -42,14 +42,16 @@ func TestPrepare(t *testing.T) {
 		proxy := start(t, "mode: off", "size: 1, statements: 8, prepare: [{except: ['/\\* skewed']}]")
 		run(t, proxy, "shapes", testShapes)
 		run(t, proxy, "errors", testErrors)
-		run(t, proxy, "waits", testWaits)
+		run(t, proxy, "waits", func(p *pair) { testWaits(p, "goods") })
 		run(t, proxy, "settings", testSettings)
 		run(t, proxy, "schema changes", testSchemaChanges)
+		run(t, proxy, "behind a lock", testBehindLock)
 		run(t, proxy, "revoked role", testRevokedRole)
 		run(t, proxy, "eviction", testEviction)
 		run(t, proxy, "databases", func(p *pair) { testDatabases(p, binary) })
 		run(t, proxy, "reload", func(p *pair) { testReload(p, binary) })
 	})
+	t.Run("by key", func(t *testing.T) { testByKey(t, binary, c) })
 	t.Run("slow plan", func(t *testing.T) { testSlowPlan(t, binary, c) })
 	t.Run("standby", func(t *testing.T) {
 		proxy := start(t, "mode: statement, consistency: eventual, max_lag: 0s", "size: 4")
@@ -77,7 +79,10 @@ func testShapes(p *pair) {
 	p.prepared(simple("BEGIN"), read(byKey, "1"), simple("COMMIT"))
 	p.unnamed(simple("BEGIN ISOLATION LEVEL REPEATABLE READ"), read(byKey, "1"), simple("COMMIT"))
 	p.unnamed(simple("BEGIN"), simple("LOCK goods IN ACCESS SHARE MODE"), read(byKey, "1"), simple("COMMIT"))
-	p.unnamed(simple("SELECT * FROM goods WHERE id = 1")) // the rule lacks constants: true
+	p.unnamed(simple("SELECT * FROM goods WHERE id > 1")) // the rule lacks constants: true
+	p.prepared(simple("SELECT * FROM goods WHERE id = 1"))
+	p.unnamed(simple("SELECT * FROM goods WHERE id = 1 /* skewed */"))
+	p.prepared(read("SELECT id FROM goods WHERE id = $1 AND now() > '2020-01-01'", "1"))
 	p.unnamed(read("UPDATE goods SET name = name WHERE id = $1", "1"))
 	p.unnamed(read("SELECT 'now'::timestamptz = now()"))
 	for _, times := range []string{"'[now,)'::tstzrange", "'{today}'::date[]", "'{" + strings.Repeat("2020-01-01,", 20) + "today}'::date[]"} {
@@ -116,21 +121,26 @@ func testErrors(p *pair) {
 	const bySlug = "SELECT * FROM slugs WHERE slug = $1 OR ($1 ~ '^[0-9]+$' AND id = $1::int)"
 	p.prepared(read(bySlug, "7"))
 	p.same(read(bySlug, "n7"))
+
+	const byOwner = "SELECT id FROM slugs WHERE id = $1 AND ((SELECT g.id FROM goods g WHERE g.id <= slugs.id) = 1 OR $2)"
+	p.prepared(read(byOwner, "1", "false"))
+	p.same(read(byOwner, "2", "true"))
 }
 
 // testWaits checks that a timeout and a cancellation end a read that waits for a lock.
-func testWaits(p *pair) {
+func testWaits(p *pair, table string) {
 	pgtest.Long(p.t)
+	b := read("SELECT * FROM "+table+" WHERE id = $1", "1")
 	locker := dial(p.t, p.cluster.Primary().DSN(p.database, pgtest.AppUser))
 	for _, timeout := range []string{"lock_timeout = 50", "statement_timeout = 500", "lock_timeout = 0"} {
 		p.same(simple("RESET ALL"), simple("SET "+timeout))
-		p.prepared(read(byKey, "1"))
-		locker.run(simple("BEGIN; LOCK goods"))
+		p.prepared(b)
+		locker.run(simple("BEGIN; LOCK " + table))
 		var got [2]string
 		again := p.counted("again", func() {
 			for i, w := range []*wire{p.through, p.direct} {
 				// The parser adds the position of the table's name, which a prepared statement does not have.
-				got[i] = strings.Replace(blockedRead(p, w, timeout == "lock_timeout = 0"), `"Position":15`, `"Position":0`, 1)
+				got[i] = strings.Replace(blockedRead(p, w, b, timeout == "lock_timeout = 0"), `"Position":15`, `"Position":0`, 1)
 			}
 		})
 		locker.run(simple("COMMIT"))
@@ -141,9 +151,8 @@ func testWaits(p *pair) {
 	}
 }
 
-// blockedRead returns the responses to a read of a locked table, which it cancels if cancel is true.
-func blockedRead(p *pair, w *wire, cancel bool) string {
-	b := read(byKey, "1")
+// blockedRead returns the responses to the read b of a locked table, which it cancels if cancel is true.
+func blockedRead(p *pair, w *wire, b batch, cancel bool) string {
 	err := w.send(b)
 	if err == nil && cancel {
 		if err = p.cluster.Primary().AwaitTrue(p.t.Context(), "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)"); err == nil {
@@ -188,6 +197,27 @@ func testSchemaChanges(p *pair) {
 	for _, change := range []string{"INSERT INTO goods VALUES (3)", "DELETE FROM goods WHERE id = 3"} {
 		p.exec(change)
 		p.unnamed(read("SELECT stock()"), read("SELECT * FROM stocked"))
+	}
+}
+
+// testBehindLock changes the type of a column while a read by that column waits for the lock.
+func testBehindLock(p *pair) {
+	p.alter("CREATE TABLE weights AS SELECT 1 AS id, 1::real AS kg; CREATE TABLE parts (id int) PARTITION BY LIST (id)")
+	p.unnamed(read("SELECT * FROM parts WHERE id = $1", "1"))
+	b := read("SELECT name FROM weights JOIN goods USING (id) WHERE kg = $1", "0.1")
+	p.prepared(b)
+	migration := dial(p.t, p.cluster.Primary().DSN(p.database, pgtest.AppUser))
+	migration.run(simple("BEGIN; ALTER TABLE weights ALTER kg TYPE float8; UPDATE weights SET kg = 0.1"))
+	err := p.through.send(b)
+	if err == nil {
+		err = p.cluster.Primary().AwaitTrue(p.t.Context(), "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)")
+	}
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	migration.run(simple("COMMIT"))
+	if got, want := p.through.responses(b), p.direct.run(b); got != want {
+		p.t.Errorf("through pgproxy:\n%s\ndirectly:\n%s", got, want)
 	}
 }
 

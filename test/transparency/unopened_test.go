@@ -204,7 +204,7 @@ func testCanceledRead(p *pair) {
 	p.same(simple("BEGIN"), simple("SAVEPOINT a"))
 	locker.run(simple("BEGIN; LOCK goods"))
 	for _, w := range []*wire{p.through, p.direct} {
-		if got := blockedRead(p, w, true); !strings.Contains(got, "57014") || !strings.Contains(got, `"TxStatus":"E"`) {
+		if got := blockedRead(p, w, read(byKey, "1"), true); !strings.Contains(got, "57014") || !strings.Contains(got, `"TxStatus":"E"`) {
 			p.t.Errorf("the canceled read returned\n%s\nwant 57014 and a failed transaction", got)
 		}
 	}

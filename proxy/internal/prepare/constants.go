@@ -18,17 +18,14 @@ const (
 	valueWays = 4
 	valueBits = 40 // each value of a constant sets one of the lowest bits of its slot; the others hold a tag
 	valueMask = 1<<valueBits - 1
-
-	unfitSlots = 1 << 10
 )
 
-// Constants remembers which constants of simple queries vary, and which statements fail with parameters. It forgets
+// Constants remembers which constants of simple queries vary. It forgets
 // entries at random if there are too many. It may count two values as one, but never one value twice. It is safe for
 // concurrent use.
 type Constants struct {
 	seed   maphash.Seed
 	values [valueSets][valueWays]atomic.Uint64
-	unfit  [unfitSlots]atomic.Uint64
 }
 
 // NewConstants returns a Constants that has seen nothing.
@@ -80,19 +77,6 @@ func (c *Constants) varies(key uint64, value []byte) bool {
 		slot.Store(now)
 	}
 	return bits.OnesCount64(now&valueMask) > fewValues
-}
-
-// NoteUnfit records that the statement with the given checksum has failed where the client's query has not. version is
-// that of the schema.
-func (c *Constants) NoteUnfit(hash uint32, version uint64) {
-	key := mix(version<<32 | uint64(hash))
-	c.unfit[key%unfitSlots].Store(key)
-}
-
-// IsUnfit reports whether NoteUnfit was called with these arguments.
-func (c *Constants) IsUnfit(hash uint32, version uint64) bool {
-	key := mix(version<<32 | uint64(hash))
-	return c.unfit[key%unfitSlots].Load() == key
 }
 
 // mix spreads each bit of n over the result. Different arguments give different results.

@@ -66,9 +66,9 @@ func TestKeepVaryingIgnoresComments(t *testing.T) {
 }
 
 func TestUnfit(t *testing.T) {
-	c := NewConstants()
-	c.NoteUnfit(7, 1)
-	if got := fmt.Sprint(c.IsUnfit(7, 1), c.IsUnfit(8, 1), c.IsUnfit(7, 2)); got != "true false false" {
+	var u Unfit
+	u.Add(7, 1)
+	if got := fmt.Sprint(u.Has(7, 1), u.Has(8, 1), u.Has(7, 2)); got != "true false false" {
 		t.Errorf("the statement, another one, and the statement under a new schema are unfit: %s, want only the first", got)
 	}
 }

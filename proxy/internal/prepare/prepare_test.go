@@ -9,7 +9,7 @@ import (
 )
 
 func TestRules(t *testing.T) {
-	rules, err := NewRules([]pool.PrepareRule{{User: "report_.*", Database: "shop", Except: []string{"FROM events"}}, {Database: "shop|blog"}}, false)
+	rules, err := NewRules([]pool.PrepareRule{{User: "report_.*", Database: "shop", Except: []string{"FROM events"}}, {Database: "shop|blog"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,7 +22,7 @@ func TestRules(t *testing.T) {
 		t.Error("a pattern must match the whole name")
 	}
 	for _, bad := range []pool.PrepareRule{{User: "a)(b"}, {Database: "["}, {Except: []string{"*"}}} {
-		if _, err := NewRules([]pool.PrepareRule{bad}, false); err == nil {
+		if _, err := NewRules([]pool.PrepareRule{bad}); err == nil {
 			t.Errorf("%+v is accepted", bad)
 		}
 	}

@@ -21,16 +21,14 @@ type Rule struct {
 	// ID is equal for rules that have the same exceptions.
 	ID uint32
 	// Constants is nil unless the rule also prepares simple queries.
-	Constants *Constants
-	// AtOnce is true if statements need not repeat, and constants need not vary. Only tests set it.
-	AtOnce         bool
+	Constants      *Constants
 	user, database *regexp.Regexp // nil matches every name
 	except         []*regexp.Regexp
 }
 
 // NewRules compiles the entries. It returns nil if there are none. The error lists every pattern that is not a
-// valid regular expression. atOnce is the value of Rule.AtOnce.
-func NewRules(entries []pool.PrepareRule, atOnce bool) (*Rules, error) {
+// valid regular expression.
+func NewRules(entries []pool.PrepareRule) (*Rules, error) {
 	if len(entries) == 0 {
 		return nil, nil
 	}
@@ -49,7 +47,7 @@ func NewRules(entries []pool.PrepareRule, atOnce bool) (*Rules, error) {
 	}
 	r := &Rules{}
 	for _, e := range entries {
-		rule := Rule{ID: crc32.ChecksumIEEE(fmt.Appendf(nil, "%q", e.Except)), user: whole(e.User), database: whole(e.Database), AtOnce: atOnce}
+		rule := Rule{ID: crc32.ChecksumIEEE(fmt.Appendf(nil, "%q", e.Except)), user: whole(e.User), database: whole(e.Database)}
 		if e.Constants {
 			rule.Constants = NewConstants()
 		}
@@ -79,9 +77,9 @@ func (r *Rules) Covers(database string) bool {
 	return r != nil && slices.ContainsFunc(r.list, func(rule Rule) bool { return matches(rule.database, database) })
 }
 
-// Excepts reports whether the query string must stay unnamed.
+// Excepts reports whether the query string must stay unnamed. r may be nil.
 func (r *Rule) Excepts(sql []byte) bool {
-	return slices.ContainsFunc(r.except, func(re *regexp.Regexp) bool { return re.Match(sql) })
+	return r != nil && slices.ContainsFunc(r.except, func(re *regexp.Regexp) bool { return re.Match(sql) })
 }
 
 func matches(re *regexp.Regexp, name string) bool { return re == nil || re.MatchString(name) }

@@ -104,6 +104,8 @@ type Settings struct {
 	Prepare    *prepare.Rules // nil if pool.prepare is empty
 	// PrepareUntimed is true if prepared reads are not timed, so that no statement falls back. Only tests set it.
 	PrepareUntimed bool
+	// PrepareAtOnce is true if statements need not repeat, and constants need not vary. Only tests set it.
+	PrepareAtOnce bool
 	// KeepListening is true if sessions that have run LISTEN survive the loss of the primary.
 	KeepListening bool
 	// NoFallback is true if read-only sessions must use a standby within balance.max_lag.
@@ -157,6 +159,7 @@ type Cluster struct {
 	lastWrites *consistency.LastWrites
 	writes     *consistency.WriteTracker
 	sights     *prepare.Sights
+	unfit      *prepare.Unfit
 
 	mu struct {
 		sync.Mutex
@@ -169,7 +172,7 @@ type Cluster struct {
 func New(s *Settings, deps Deps) (*Cluster, error) {
 	c := &Cluster{
 		Deps: deps, Metrics: stats.New(), Statements: core.NewStatements(),
-		settingsChanged: notify.NewSignal(), lastWrites: consistency.NewLastWrites(), sights: new(prepare.Sights),
+		settingsChanged: notify.NewSignal(), lastWrites: consistency.NewLastWrites(), sights: new(prepare.Sights), unfit: new(prepare.Unfit),
 	}
 	c.ShardRoundRobins = make([]lb.WeightedRoundRobin, c.Metrics.Shards())
 	c.settings.Store(s)

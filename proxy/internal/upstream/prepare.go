@@ -32,3 +32,13 @@ func (d *Database) Repeats(hash uint32, now int64) bool {
 func (d *Database) ForgetRepeats(hash uint32, now int64) {
 	d.cluster.sights.Forget(hash^d.nameHash, now)
 }
+
+// NoteUnfit records that a statement must not be prepared under the given version of this database's schema.
+func (d *Database) NoteUnfit(hash uint32, schema uint64) {
+	d.cluster.unfit.Add(hash^d.nameHash, schema)
+}
+
+// IsUnfit reports whether NoteUnfit was called with these arguments.
+func (d *Database) IsUnfit(hash uint32, schema uint64) bool {
+	return d.cluster.unfit.Has(hash^d.nameHash, schema)
+}

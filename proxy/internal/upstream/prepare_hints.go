@@ -33,7 +33,7 @@ func (c *Cluster) PrepareHints() []string {
 	for _, d := range c.Databases() {
 		n := d.Stats.Recent()
 		preparable := min(n[stats.PreparableReads], n[stats.Queries])
-		if preparable < max(minPreparable, n[stats.Queries]/preparableShare) || n[stats.PreparedReads]+n[stats.UnnamedReads] > 0 || len(gains) == maxHints {
+		if preparable < max(minPreparable, n[stats.Queries]/preparableShare) || c.Settings().Prepare.Covers(d.Name) && n[stats.PreparedReads]+n[stats.UnnamedReads] > 0 || len(gains) == maxHints {
 			continue
 		}
 		hint := fmt.Sprintf("about %d %% of the queries in database %q are repeated reads that the server parses and plans each time; pool.prepare would prepare them",

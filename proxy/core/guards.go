@@ -1,0 +1,112 @@
+package core
+
+import (
+	"bytes"
+	"encoding/binary"
+	"slices"
+
+	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
+	"github.com/pgproxy/pgproxy/lb"
+)
+
+// PostgreSQL analyzes a prepared statement again after its tables have changed, but keeps the types of its parameters. It
+// does not notice a table that hides another, or a lost privilege on a schema. The guards of lb.Guards precede each Bind
+// of an autoStatement, in the same batch and transaction:
+//
+//	Describe of the column guard;  Parse of the name guard;  Bind;  Execute;  Sync
+//
+//  1. The column guard is prepared together with the statement, while that holds the locks on its tables. Its Describe takes
+//     these locks again, so the read sees a migration for which it has waited.
+//  2. Only a read by key has a name guard, and therefore needs no event trigger. That guard replaces the connection's
+//     unnamed statement.
+//  3. The server itself raises an error if a guard finds a difference, and skips the Execute. The second try is then the only
+//     execution, even if a view with side effects has replaced the table.
+
+// guardSuffix follows the name of an autoStatement in the name of its column guard.
+const guardSuffix = "_guard"
+
+// guards holds the guards of one autoStatement.
+type guards struct {
+	sql      lb.Guards
+	name     string // of the column guard; "" if there is none
+	describe []byte // the Describe of the column guard
+	parse    []byte // the Parse of the name guard; nil until the table's row type is known
+}
+
+// guardsFor returns the guards for the queued plain read of st. It returns false if the read cannot be guarded.
+func (c *Core) guardsFor(st *statement, byKey bool) (lb.Guards, bool) {
+	infersTypes := bytes.IndexByte(st.sqlText(), '$') >= 0
+	if c.input.queued[0].typ == pgwire.Query {
+		infersTypes = slices.ContainsFunc(c.buffers.query.found.List, lb.Constant.IsString)
+	}
+	if !byKey && !infersTypes {
+		return lb.Guards{}, true
+	}
+	return c.env.Guards(st.sqlText(), byKey)
+}
+
+// prepareGuard prepares the column guard of a, whose Parse has just been sent.
+func (p preparer) prepareGuard(a *autoStatement) {
+	g := &a.guards
+	g.name = a.name + guardSuffix
+	g.describe = pgwire.AppendDescribe(nil, 'S', g.name)
+	p.parseAuto(a, &statement{name: g.name, version: a.version, parse: pgwire.AppendParse(nil, g.name, g.sql.Columns, nil)})
+	if a.terms.ByKey {
+		p.s.inject(g.describe, pendingResponse{kind: pgwire.Describe, name: g.name, auto: a})
+	}
+}
+
+// hasGuard reports whether the connection still has the column guard of a, if a needs one, and records its use.
+func (s *server) hasGuard(a *autoStatement) bool {
+	return a.guards.name == "" || s.has(a.guards.name, a.version)
+}
+
+// sendGuards sends the guards that must precede a further Bind of a.
+func (s *server) sendGuards(a *autoStatement) {
+	g := &a.guards
+	if g.name != "" {
+		s.inject(g.describe, pendingResponse{kind: pgwire.Describe, auto: a})
+	}
+	if g.parse != nil {
+		s.inject(g.parse, pendingResponse{kind: pgwire.Parse, st: reservedName, named: true, prevVersion: s.unnamed, auto: a})
+		s.unnamed = staleVersion
+	}
+}
+
+// learnKey completes the name guard from the RowDescription of the column guard. types is the statement's
+// ParameterDescription. learnKey returns false if another type has the table's name, or a condition compares something other
+// than a column. It also does if a column has a user-defined type that no parameter has, because another search_path could then
+// find that type's own operator.
+func (g *guards) learnKey(description []byte, types string) bool {
+	columns := columnsOf(description)
+	if len(columns) < 3 || columns[0].table == 0 || columns[0].typ != columns[1].typ || !allInTables(columns[2:]) {
+		return false
+	}
+	for _, column := range columns[2:] {
+		if column.typ >= firstUserOID && !hasType([]byte(types), func(oid uint32) bool { return oid == column.typ }) {
+			return false
+		}
+	}
+	g.parse = pgwire.AppendParse(nil, "", g.sql.Name, []uint32{columns[0].typ})
+	return true
+}
+
+// describedColumn holds the OIDs of a result column's table and type. table is 0 for an expression.
+type describedColumn struct{ table, typ uint32 }
+
+// columnsOf decodes the body of a RowDescription. A truncated column counts as an expression.
+func columnsOf(description []byte) (columns []describedColumn) {
+	for rest := description[min(2, len(description)):]; len(rest) > 0; {
+		_, fields, ok := pgwire.CString(rest)
+		if !ok || len(fields) < columnFieldsLen {
+			return append(columns, describedColumn{})
+		}
+		columns = append(columns, describedColumn{binary.BigEndian.Uint32(fields), binary.BigEndian.Uint32(fields[6:])})
+		rest = fields[columnFieldsLen:]
+	}
+	return columns
+}
+
+func allInTables(columns []describedColumn) bool {
+	return !slices.ContainsFunc(columns, func(c describedColumn) bool { return c.table == 0 })
+}
