@@ -26,8 +26,9 @@ import (
 //  6. For 10 s after a trial, the reads of rule 2 start another only if there are three, and if their number or their total
 //     duration is more than twice that of the previous such pause. Lasting noise therefore causes few trials.
 //  7. A plan may be slow only for rare values, and faster for all others. So if a prepared read took n times the median,
-//     and n exceeds 16, the trial keeps a second score. It counts only the losses that took at least a quarter as long, and
-//     ends after 2n draws in a row, but at most 1,000. While only this score is open, the untimed reads run prepared,
+//     and n exceeds 32, the trial keeps a second score. It counts only the losses that took at least a quarter as long, and
+//     ends after 2n draws in a row, but at most 1,000. It needs twelve losses, because it waits long enough to meet noise too.
+//     While only this score is open, the untimed reads run prepared,
 //     and three losses in a row as a prepared statement reopen the first score.
 //
 // Overload and uneven parameters slow both sides alike, so they cause a fallback in about one of 40 trials at most.
@@ -37,7 +38,7 @@ const (
 	forever      = time.Duration(1 << 60) // can be multiplied by slowerFactor
 
 	// These are the numbers in rule 7.
-	outlierFactor, outlierShare, drawsPerFactor, maxOutlierDraws = 16, 4, 2, 1000
+	outlierFactor, outlierShare, drawsPerFactor, maxOutlierDraws, maxOutlierLosses = 32, 4, 2, 1000, 12
 
 	maxDraws   = 20
 	trialPause = 10 * time.Second
@@ -346,7 +347,7 @@ func (t *trial) score(took time.Duration, now int64) {
 		s.all.open, s.all.draws = true, 0
 	}
 	switch {
-	case s.all.losses == maxLosses || s.outliers.losses == maxLosses:
+	case s.all.losses == maxLosses || s.outliers.losses == maxOutlierLosses:
 		s.outliers.open = s.all.losses < maxLosses // the next trial needs this score only if the other has failed to decide
 		s.all, s.outliers.losses = score{open: true, enoughDraws: maxDraws}, 0
 		s.fallback = min(max(fallbackFactor*s.fallback, firstFallback), longestFallback)

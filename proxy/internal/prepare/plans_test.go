@@ -144,8 +144,8 @@ func TestRareValueFallsBack(t *testing.T) {
 				return slow
 			}).untilFallback(t)
 		}
-		if mean := slowReads / runs; mean > 12 {
-			t.Errorf("with one slow read in %d, %d were slow before a fallback on average, want at most 12", every, mean)
+		if mean := slowReads / runs; mean > 24 {
+			t.Errorf("with one slow read in %d, %d were slow before a fallback on average, want at most 24", every, mean)
 		}
 	}
 }
