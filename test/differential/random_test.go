@@ -82,20 +82,17 @@ func TestRandom(t *testing.T) {
 				}
 			}
 			if m.kind == tunedStage {
-				s.checkTuningUsed(t, strings.Contains(m.pool, "transaction"))
+				s.checkTuningUsed(t)
 			}
 		})
 	}
 }
 
-// checkTuningUsed checks that transactions have started on the standby and, if prepares is true, that pgproxy has
-// prepared reads.
-func (s *stage) checkTuningUsed(t *testing.T, prepares bool) {
+// checkTuningUsed checks that transactions have started on the standby and that pgproxy has prepared reads.
+func (s *stage) checkTuningUsed(t *testing.T) {
 	t.Helper()
 	s.proxy.CheckUsed(t, proxytest.EndedOnStandby, proxytest.MovedToPrimary, proxytest.UnopenedTransactions)
-	if prepares {
-		s.proxy.CheckUsed(t, proxytest.PreparedReads, proxytest.ReplacedConstants)
-	}
+	s.proxy.CheckUsed(t, proxytest.PreparedReads, proxytest.ReplacedConstants)
 }
 
 // kindOf returns the step's statement without numbers and string literals. Failures of the same kind probably

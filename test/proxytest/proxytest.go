@@ -89,7 +89,7 @@ type Options struct {
 	// changes there.
 	Watched bool
 	// Tuned switches on the two features that are off by default because a client can notice them:
-	// balance.transactions: until_write and, if Sections has "pool: {mode: transaction", pool.prepare with constants.
+	// balance.transactions: until_write and, if Sections has "pool: {mode: ", pool.prepare with constants.
 	// It implies Watched and Metrics, and AtOnce unless Sections has its own pool.prepare. See also TunedVariable.
 	Tuned bool
 	// AtOnce makes pool.prepare prepare each read and replace each constant at first sight. Repeats keeps Tuned from

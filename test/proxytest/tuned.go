@@ -22,7 +22,7 @@ func (o Options) tuned() Options {
 		o.Balance = strings.TrimSuffix("transactions: until_write, "+o.Balance, ", ")
 	}
 	if !strings.Contains(o.Sections, "prepare:") {
-		o.Sections = strings.Replace(o.Sections, "pool: {mode: transaction", "pool: {prepare: [{constants: true}], mode: transaction", 1)
+		o.Sections = strings.Replace(o.Sections, "pool: {mode: ", "pool: {prepare: [{constants: true}], mode: ", 1)
 		o.AtOnce = !o.Repeats
 	}
 	return o
