@@ -453,8 +453,7 @@ failover:
 # Queuing of statements while there is no primary.
 hold:
   # How long a statement waits for a primary before it fails with SQLSTATE 57P03. Range: 0 to 24h;
-  # with 0, it fails immediately. With `failover.mode: patroni`, the default is 90s. After
-  # this time without a primary, standbys also serve the reads that may miss the last commits.
+  # with 0, it fails immediately. With `failover.mode: patroni`, the default is 90s.
   timeout: 30s
   # How long a switchover waits for transactions on the old primary. After that they fail with
   # SQLSTATE 40001, or with 08007 if their outcome is unknown. It is also how long new

@@ -42,7 +42,7 @@ func (e *sessionEnv) preferred(attached string, hint lb.Target) string {
 		return e.ifUsable(r, e.redirectTarget)
 	case e.readBackendChosen && e.readBackend == "" && cfg.Mode == lb.ModeStatement && e.cluster.Relief.Take():
 		return e.setReadBackend(r, e.keepOrPickStandby(r, attached))
-	case e.keepsReadBackend(cfg, r) && (e.readBackend == "" || e.usable(r, e.readBackend)):
+	case e.keepsReadBackend(cfg, r) && (e.readBackend == "" || e.takesReads(e.readBackend)):
 		return e.readBackend
 	case !e.readBackendChosen:
 		// A session's first choice is round-robin, so that each server gets exactly its share of new
@@ -84,10 +84,10 @@ func (e *sessionEnv) anyStandby() string {
 	return e.keepOrPickStandby(r, "")
 }
 
-// keepOrPickStandby returns attached, the session's current standby, if it is still usable. Otherwise it
+// keepOrPickStandby returns attached, the session's current standby, if it still takes reads. Otherwise it
 // picks a standby by weight. It returns "" if none is usable.
 func (e *sessionEnv) keepOrPickStandby(r *upstream.Routing, attached string) string {
-	if attached != "" && e.usable(r, attached) {
+	if attached != "" && e.takesReads(attached) {
 		return attached
 	}
 	picker := &e.cluster.StandbyRoundRobin

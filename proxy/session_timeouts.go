@@ -228,7 +228,9 @@ func (u *Upstream) handleViolation(ctx context.Context, s *clientSession, v viol
 	default:
 		why := v.clientError()
 		did = s.end(func() *pgError {
-			if s.activity() != v.activity {
+			// A read that waits for a standby or for a connection to it has no state of its own.
+			waits := s.mu.sampleWait.since != 0 || s.io.waitsSince.Load() != 0
+			if s.activity() != v.activity || waits && v.limit != limitTransaction && v.limit != limitQuery {
 				return nil
 			}
 			return why

@@ -135,7 +135,7 @@ func (pl *router) routeFacts() routeFacts {
 		if f.standbyFits = pl.fitsStandbyTx(); !f.standbyFits {
 			f.movable, f.needsTime = pl.exchange.movable(), dependsOnTime(pl.input.queued)
 			f.standbyLags = !pl.tooLarge() && b.fitsStandbyTx && !b.readsOnPrimary && !pl.resultDiffers(s.backend)
-			f.canDelaySnapshot = (r.snapshot && !r.answered || pl.env.ReadsAllWrites()) && b.writesRound != InFlight && !pl.primaryOnlyTx()
+			f.canDelaySnapshot = (pl.needsSnapshot() || pl.env.ReadsAllWrites()) && b.writesRound != InFlight && !pl.primaryOnlyTx()
 			pl.addOutageFacts(&f)
 		}
 	case f.kind <= batchShows:
@@ -193,7 +193,7 @@ func (c *Core) route(where placement) Slot {
 			c.router.noteOutage()
 		}
 	case placeMoved:
-		if c.router.queuedInTx() {
+		if c.router.queuedInTx() || !c.router.awaitsVisibilityRetry() {
 			c.router.waitForSample(false)
 		}
 		c.router.noteCause()

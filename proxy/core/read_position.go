@@ -175,15 +175,14 @@ func (pl *router) lastWrite() (round uint64) {
 	if pl.input.batch.hasSetter {
 		round = pl.schemaRound()
 	}
-	tx := pl.exchange.standbyTx()
-	snapshot := tx.snapshot && !tx.answered
+	snapshot := pl.needsSnapshot()
 	for i := range pl.input.queued {
 		m := &pl.input.queued[i]
 		if m.typ == pgwire.Parse && i+1 < len(pl.input.queued) && pl.input.queued[i+1].typ == pgwire.Bind && pl.input.queued[i+1].st == m.st {
 			continue // skip the Parse, because the Bind that follows depends on at least the same writes
 		}
 		snapshot = snapshot || m.beginsStandbyTx() && m.verdict.Effects&lb.EffectIsolation != 0
-		if tables, ok := m.reads(); ok {
+		if tables, ok := m.reads(); ok || snapshot && m.typ == pgwire.Parse && takesSnapshot(*m) {
 			if snapshot {
 				tables = lb.Tables{} // the zero value means all tables: later statements will use this snapshot too
 			}

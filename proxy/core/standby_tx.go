@@ -15,6 +15,7 @@ import (
 type standbyTransaction struct {
 	answered   bool        // the client has received a query result in this transaction
 	snapshot   bool        // all queries use one snapshot (REPEATABLE READ)
+	chained    bool        // the transaction has ended within a batch or with AND CHAIN, and the next one has no snapshot yet
 	suspended  bool        // the client may fetch more rows from an open portal
 	unexecuted uint16      // portals bound in the current batch but not yet executed
 	sets       bool        // a statement in the transaction changes a setting
@@ -46,6 +47,7 @@ func (r *standbyTransaction) note(m *message) {
 			r.first = v
 		}
 		r.sets = r.sets || v.Effects&settingEffects != 0
+		r.chained = m.runs() && v.Effects&lb.EffectEnd != 0 || r.chained && !takesSnapshot(*m)
 	}
 	switch m.typ {
 	case pgwire.Bind:
@@ -99,16 +101,19 @@ func (x *exchange) answeringStandbyTx() bool {
 // fitsStandbyTx reports whether the queued messages may run in the transaction on the standby.
 func (pl *router) fitsStandbyTx() bool {
 	b, s := &pl.input.batch, pl.exchange.conn(Standby)
-	switch r := pl.exchange.standbyTx(); {
+	r := pl.exchange.standbyTx()
+	keepsSnapshot := r.snapshot && !pl.needsSnapshot()
+	switch {
 	case r.mayWrite:
 		return b.fitsStandbyTx && !pl.tooLarge() && (r.failed || !pl.primaryOnlyTx() && !pl.hostDiffers(s.backend) && pl.hasOthersWrites(s.backend))
 	case s.tx == pgwire.TxFailed && (b.fitsStandbyTx || !pl.resumesFailedTx()):
-		return true
+		readsAgain := b.fitsStandbyTx && pl.runsAny(lb.EffectEnd|lb.EffectSavepoint)
+		return !readsAgain || keepsSnapshot || pl.hasOthersWrites(s.backend)
 	case pl.tooLarge() || !b.fitsStandbyTx && !(pl.exchange.standbyTx().answered && pl.settings.onlySetsOrShows(pl.input.queued)):
 		return false
 	case pl.resultDiffers(s.backend):
 		return false
-	case pl.exchange.standbyTx().snapshot && pl.exchange.standbyTx().answered:
+	case keepsSnapshot:
 		return true
 	case pl.exchange.standbyTx().answered:
 		return pl.hasOthersWrites(s.backend) || pl.settings.pinned(pinIsolation) && !pl.env.ReadsAllWrites()
@@ -123,7 +128,19 @@ func (pl *router) resumesFailedTx() bool {
 	if pl.exchange.movable() && !pl.exchange.standbyTx().usesTime {
 		leaves |= lb.EffectEnd
 	}
-	return slices.ContainsFunc(pl.input.queued, func(m message) bool { return m.runs() && m.verdict != nil && m.verdict.Effects&leaves != 0 })
+	return pl.runsAny(leaves)
+}
+
+// runsAny reports whether the queued messages run a statement with one of the effects.
+func (pl *router) runsAny(effects lb.Effect) bool {
+	return slices.ContainsFunc(pl.input.queued, func(m message) bool { return m.runs() && m.verdict != nil && m.verdict.Effects&effects != 0 })
+}
+
+// needsSnapshot reports whether the queued messages may take a new snapshot in a REPEATABLE READ transaction on the standby,
+// or in what follows its end.
+func (pl *router) needsSnapshot() bool {
+	r := pl.exchange.standbyTx()
+	return r.snapshot && (!r.answered || r.chained || pl.runsAny(lb.EffectEnd))
 }
 
 // primaryOnlyTx reports whether the queued messages start a transaction that must avoid standbys.

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"maps"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -79,6 +80,39 @@ func TestFreshReads(t *testing.T) {
 		must(t, direct.PgConn().Exec(t.Context(), "COMMIT").Close())
 		for range 4 {
 			wantOutcome(t, connect(t, unweighted.Proxy), "TABLE t", "1")
+		}
+	})
+
+	t.Run("a read after the end of a transaction is checked", func(t *testing.T) {
+		const repeatable = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
+		// The first queries differ, because a 40001 sends later transactions with the same one to the primary.
+		for i, c := range []struct{ before, batch []string }{
+			{[]string{repeatable, "SELECT n AS a FROM t"}, []string{"COMMIT", "TABLE t"}},
+			{[]string{repeatable, "SELECT n AS b FROM t", "COMMIT AND CHAIN"}, []string{"TABLE t"}},
+			{[]string{"BEGIN READ ONLY", "SAVEPOINT s", "SELECT n AS c FROM t", "SELECT 1 / (n - n) FROM t"}, []string{"ROLLBACK TO s", "TABLE t"}},
+		} {
+			var conn *pgconn.PgConn
+			await.True(t, "the transaction runs on a standby", func() (onStandby bool) {
+				conn = connect(t, unweighted.Proxy)
+				for _, sql := range c.before {
+					outcomeOf(t, conn, sql)
+					onStandby = onStandby || strings.HasPrefix(sql, "SELECT n") && strings.HasPrefix(outcomeOf(t, conn, "SHOW pgproxy_route"), "standby")
+				}
+				return onStandby
+			})
+			f.pause(t, "h2", "h3")
+			want := strconv.Itoa(10 + i)
+			must(t, direct.PgConn().Exec(t.Context(), "UPDATE t SET n = "+want).Close())
+			var batch pgconn.Batch
+			for _, sql := range c.batch {
+				batch.ExecParams(sql, nil, nil, nil, nil)
+			}
+			results, err := conn.ExecBatch(t.Context(), &batch).ReadAll()
+			if code(err) != "40001" && (err != nil || string(results[len(results)-1].Rows[0][0]) != want) {
+				t.Errorf("after %q, the batch %q returned another row or %v; want %s or 40001", c.before, c.batch, err, want)
+			}
+			f.resume(t, "h2", "h3")
+			must(t, conn.Close(t.Context()))
 		}
 	})
 

@@ -15,7 +15,8 @@ import (
 //  2. A read that needs any other write waits for the primary, or until rule 1 lets a standby serve it.
 //
 // A standby cluster is meant to have no primary, so there is nothing to wait for. Its standbys with the most WAL take the
-// primary's place as the servers that have everything that a session can have seen.
+// primary's place as the servers that have everything that a session can have seen. The same applies if this process has
+// never had a primary, as when all backends are standbys. No write can have passed through it.
 
 // outage is the part of a Routing that applies while the primary is absent. It is always prepared, because Availability
 // changes before the Routing does.
@@ -28,6 +29,7 @@ type outage struct {
 func (c *Cluster) prepareOutage(r *Routing, state *cluster.State) {
 	o := &r.outage
 	o.standbyCluster = state.Primary == "" && c.StandbyCluster != nil && c.StandbyCluster()
+	needsNoPrimary := o.standbyCluster || state.Primary == "" && c.Sampler != nil && c.Sampler.Mark() == 0
 	var most cluster.LSN
 	for i, s := range slices.Concat(r.Standbys, r.FarStandbys) {
 		at := c.Vitals(s.Name).Replayed
@@ -37,7 +39,7 @@ func (c *Cluster) prepareOutage(r *Routing, state *cluster.State) {
 		}
 	}
 	for i := range o.positions.Replayed {
-		if at := &o.positions.Replayed[i]; o.standbyCluster && at.LSN >= most {
+		if at := &o.positions.Replayed[i]; needsNoPrimary && at.LSN >= most {
 			at.Round = core.InFlight - 1
 		}
 	}

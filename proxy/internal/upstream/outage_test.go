@@ -7,18 +7,22 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// TestReadsInStandbyCluster checks that only a standby cluster lets a standby stand in for the absent primary.
+// TestReadsInStandbyCluster checks when a standby stands in for the absent primary.
 func TestReadsInStandbyCluster(t *testing.T) {
 	for _, tt := range []struct {
-		standbyCluster, keySet bool
-		want                   lb.Consistency
+		standbyCluster, keySet, neverPrimary bool
+		want                                 lb.Consistency
 	}{
 		{want: lb.ConsistencyCluster},
+		{neverPrimary: true, want: lb.ConsistencyCluster},
 		{standbyCluster: true, want: lb.ConsistencyUser},
 		{standbyCluster: true, keySet: true, want: lb.ConsistencyCluster},
 	} {
 		var c Cluster
 		c.Source, c.StandbyCluster = noPrimary{}, func() bool { return tt.standbyCluster }
+		if c.Sampler = (marked{round: 1}); tt.neverPrimary {
+			c.Sampler = marked{}
+		}
 		c.Vitals = func(name string) cluster.Vitals {
 			return cluster.Vitals{Replayed: cluster.Replayed{Backend: name, LSN: map[string]cluster.LSN{"h2": 200, "h3": 100}[name]}}
 		}
@@ -31,8 +35,8 @@ func TestReadsInStandbyCluster(t *testing.T) {
 		if got := c.Consistency(); got != tt.want {
 			t.Errorf("%+v: Consistency() = %s", tt, got)
 		}
-		if at := r.outage.positions.Replayed; (at[0].Round > 0) != tt.standbyCluster || at[1].Round > 0 {
-			t.Errorf("%+v: the positions are %+v, want a round only for h2, and only in a standby cluster", tt, at)
+		if at := r.outage.positions.Replayed; (at[0].Round > 0) != (tt.standbyCluster || tt.neverPrimary) || at[1].Round > 0 {
+			t.Errorf("%+v: the positions are %+v, want a round only for h2, and only if no primary is expected", tt, at)
 		}
 	}
 }
@@ -40,3 +44,10 @@ func TestReadsInStandbyCluster(t *testing.T) {
 type noPrimary struct{ Source }
 
 func (noPrimary) State() *cluster.State { return new(cluster.State) }
+
+type marked struct {
+	Sampler
+	round uint64
+}
+
+func (m marked) Mark() uint64 { return m.round }
