@@ -24,7 +24,7 @@ prepared, the reasons for the rest, and what to change. The counts cover all mem
 it started.
 
 The text omits reasons with less than 1% of both all and the recent reads, and the reasons for the
-preparation unless pgproxy prepares reads in the database. With --all or -o json, nothing is omitted.
+preparation unless pgproxy prepares reads in the database. With --all or -o json, it omits nothing.
 
 Columns:
   ROUTE        standby, or the reason why the reads ran on the primary
