@@ -167,17 +167,18 @@ func incompatibility(standby, primary *serverInfo) string {
 	if primary.noPositions != "" {
 		return "has a primary that provides no WAL positions"
 	}
-	if standby.timeline != primary.timeline {
+	if standby.timeline != primary.timeline && standby.major() == primary.major() {
 		return fmt.Sprintf("timeline is %d, but the primary's is %d", standby.timeline, primary.timeline)
-	}
-	if a, b := standby.version/10000, primary.version/10000; a != b {
-		return fmt.Sprintf("major version is %d, but the primary's is %d", a, b)
 	}
 	return otherResults(standby, primary)
 }
 
-// otherResults returns the part of incompatibility that lasts until an operator acts: other collation versions or settings.
+// otherResults returns the part of incompatibility that lasts until an operator acts: another major version, or other
+// collation versions or settings.
 func otherResults(standby, primary *serverInfo) string {
+	if a, b := standby.major(), primary.major(); a != b {
+		return fmt.Sprintf("major version is %d, but the primary's is %d", a, b)
+	}
 	if standby.collation != primary.collation {
 		return fmt.Sprintf("collation versions are %q, but the primary's are %q", standby.collation, primary.collation)
 	}

@@ -4,6 +4,7 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -65,12 +66,15 @@ func TestIncompatible(t *testing.T) {
 	for want, f := range map[string]*serverInfo{
 		"":                                      make2(func(f *serverInfo) { f.version = 150002 }),
 		"timeline is 2, but the primary's is 1": make2(func(f *serverInfo) { f.timeline = 2 }),
-		"major version is 16, but the primary's is 15":                          make2(func(f *serverInfo) { f.version = 160000 }),
+		"major version is 16, but the primary's is 15":                          make2(func(f *serverInfo) { f.version, f.timeline = 160000, 2 }),
 		`collation versions are "libc 2.31", but the primary's are "libc 2.36"`: make2(func(f *serverInfo) { f.collation = "libc 2.31" }),
 		`DateStyle is "German", but the primary's is ""`:                        make2(func(f *serverInfo) { f.settings["DateStyle"] = "German" }),
 	} {
 		if got := incompatibility(f, primary); got != want {
 			t.Errorf("%q, want %q", got, want)
+		}
+		if got := otherResults(f, primary); got != want && !strings.HasPrefix(want, "timeline") {
+			t.Errorf("otherResults = %q, want %q", got, want)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -27,18 +28,19 @@ const (
 // hostData is what the Monitor knows about the host of one backend.
 type hostData struct {
 	zones        *zoneRules     // nil until a reading has succeeded
+	formerZones  *zoneRules     // the last reading of an earlier year than zones, or nil
 	dictionaries cluster.Values // see cluster.Local.Dictionaries; nil without an agent that reports them
 
 	run          time.Time // start time of the server at the last attempt to read its zones
 	tried, read  time.Time // when that attempt began, and when the last one succeeded
 	refused      bool      // the server has answered that attempt with an error
 	leaderDigest string    // see cluster.Report.Zones
+	// jitter is added to the interval after that attempt, so that independent installations do not read at the same time.
+	jitter time.Duration
 }
 
 // CompareHosts makes the Monitor read the servers' time zones at the given interval. It must be called before Run.
-func (m *Monitor) CompareHosts(interval time.Duration) {
-	m.zonesInterval, m.samples = interval, newZoneSamples(time.Now().Year())
-}
+func (m *Monitor) CompareHosts(interval time.Duration) { m.zonesInterval = interval }
 
 // NoteHost records what other members have found out about a backend's host. dictionaries replaces the previous value
 // unless it is nil. leaderDigest is the backend's entry in another member's cluster.Report.Zones, or "".
@@ -77,7 +79,7 @@ func (h *hostData) zonesDue(started time.Time, interval time.Duration, mayBorrow
 	case h.refused:
 		return since >= refusedZonesIntervals*interval
 	default:
-		return since >= interval
+		return since >= interval+h.jitter
 	}
 }
 
@@ -91,6 +93,7 @@ func (m *Monitor) requestZones(p *prober, s *lastProbe) {
 	select {
 	case p.zonesWanted <- other:
 		s.host.run, s.host.tried = s.obs.PostmasterAt, time.Now()
+		s.host.jitter = rand.N(2*m.zonesInterval/5) - m.zonesInterval/5
 	default: // an earlier request is still waiting
 	}
 }
@@ -114,7 +117,7 @@ func (m *Monitor) watchZones(ctx context.Context, p *prober) {
 			return
 		case other = <-p.zonesWanted:
 		}
-		zones, err := readZones(ctx, m.conn, p.target.Name, m.samples, other)
+		zones, err := readZones(ctx, m.conn, p.target.Name, time.Now(), other)
 		if err != nil && ctx.Err() == nil {
 			p.log.Warn("cannot compare the server's time zones with those of the other servers", "err", err)
 		}
@@ -124,7 +127,7 @@ func (m *Monitor) watchZones(ctx context.Context, p *prober) {
 			h := &m.mu.lastProbes[i].host
 			if h.refused = isServerResponse(err) && !serverFull(err) && !startingOrStopping(err); err == nil {
 				changed = h.zones == nil || h.zones.digest != zones.digest
-				h.zones, h.read = zones, time.Now()
+				h.setZones(zones)
 			}
 		}
 		m.mu.Unlock()
@@ -134,9 +137,30 @@ func (m *Monitor) watchZones(ctx context.Context, p *prober) {
 	}
 }
 
+// setZones records a successful reading.
+func (h *hostData) setZones(zones *zoneRules) {
+	if h.zones != nil && h.zones.year < zones.year {
+		h.formerZones = h.zones
+	}
+	h.zones, h.read = zones, time.Now()
+}
+
+// comparableZones returns the latest readings of two hosts that have the same samples, or nil. Around New Year, one host is
+// read before the other.
+func comparableZones(a, b *hostData) (ofA, ofB *zoneRules) {
+	for _, ofA := range [...]*zoneRules{a.zones, a.formerZones} {
+		for _, ofB := range [...]*zoneRules{b.zones, b.formerZones} {
+			if ofA != nil && ofB != nil && ofA.year == ofB.year {
+				return ofA, ofB
+			}
+		}
+	}
+	return nil, nil
+}
+
 // hostDifference compares the host of a standby with the primary's. It ignores what is known for only one of them.
 func hostDifference(standby, primary *hostData) *cluster.HostDifference {
-	d := cluster.HostDifference{Zones: differingZones(standby.zones, primary.zones)}
+	d := cluster.HostDifference{Zones: differingZones(comparableZones(standby, primary))}
 	for _, item := range d.Zones {
 		d.ZoneLost = d.ZoneLost || item.InUse && (item.StandbyLacks || item.PrimaryLacks)
 	}
@@ -161,20 +185,20 @@ func TryComparison(ctx context.Context, conn ConnConfig, backends []string) map[
 	if len(backends) < 2 {
 		return nil
 	}
-	samples, probes := newZoneSamples(time.Now().Year()), make([]lastProbe, len(backends))
+	now, probes := time.Now(), make([]lastProbe, len(backends))
 	var asking sync.WaitGroup
 	for i, name := range backends {
 		asking.Go(func() {
 			s := &probes[i]
 			if s.info, _ = probeOnce(ctx, conn, name, false); s.info != nil { // TryProbe reports the error
-				s.host.zones, _ = readZones(ctx, conn, name, samples, nil) // a running Monitor logs the error
+				s.host.zones, _ = readZones(ctx, conn, name, now, nil) // a running Monitor logs the error
 			}
 		})
 	}
 	asking.Wait()
 	for i, name := range backends {
 		if z, other := probes[i].host.zones, listedZones(probes); z != nil && !z.listed() && other != nil {
-			probes[i].host.zones, _ = readZones(ctx, conn, name, samples, other)
+			probes[i].host.zones, _ = readZones(ctx, conn, name, now, other)
 		}
 	}
 	isPrimary := func(s lastProbe) bool { return s.info != nil && s.info.role == cluster.RolePrimary }

@@ -84,6 +84,29 @@ func TestHostDifference(t *testing.T) {
 	}
 }
 
+// TestNewYear checks that only readings with the samples of the same year are compared.
+func TestNewYear(t *testing.T) {
+	var standby, primary hostData
+	for i, c := range []struct {
+		host     *hostData
+		year     int
+		checksum string
+		differs  bool
+	}{
+		{&primary, 2026, "a", false},
+		{&standby, 2026, "a", false},
+		{&primary, 2027, "b", false},
+		{&standby, 2027, "x", true},
+		{&standby, 2028, "c", true},
+		{&primary, 2028, "c", false},
+	} {
+		c.host.setZones(&zoneRules{year: c.year, digest: c.checksum, items: map[zoneKey]zoneRule{{cluster.ItemZone, "Japan"}: {coarse: c.checksum}}})
+		if d := hostDifference(&standby, &primary); (d != nil) != c.differs {
+			t.Errorf("after reading %d, the difference is %+v, want one: %t", i, d, c.differs)
+		}
+	}
+}
+
 func TestZonesDue(t *testing.T) {
 	run, zones := time.Unix(1, 0), &zoneRules{digest: "a"}
 	ago := func(d time.Duration) time.Time { return time.Now().Add(-d) }
@@ -95,6 +118,7 @@ func TestZonesDue(t *testing.T) {
 		"recently read":                   {hostData{zones: zones, run: run, tried: ago(time.Minute)}, false},
 		"restarted":                       {hostData{zones: zones, leaderDigest: "a", tried: ago(time.Minute)}, true},
 		"the interval has passed":         {hostData{zones: zones, run: run, tried: ago(2 * time.Hour)}, true},
+		"the jitter has not passed":       {hostData{zones: zones, run: run, tried: ago(61 * time.Minute), jitter: 10 * time.Minute}, false},
 		"the leader finds the same":       {hostData{zones: zones, run: run, tried: ago(2 * time.Hour), leaderDigest: "a"}, false},
 		"the leader finds something else": {hostData{zones: zones, run: run, tried: ago(2 * time.Hour), leaderDigest: "b"}, true},
 		"could not list its zones":        {hostData{zones: &zoneRules{tried: map[string]bool{}}, run: run, tried: ago(time.Minute), read: ago(time.Second)}, true},
@@ -153,6 +177,16 @@ func TestComparison(t *testing.T) {
 	expect("serves no reads that may use what differs on its host: the text search file english.stop is not the same as on the primary")
 	if n := w.ProbeResults()[1].HostMismatches; n != 1 {
 		t.Errorf("the report has %d mismatches, want 1", n)
+	}
+
+	hurried := func(name string) (*pgconn.Config, error) {
+		cfg, err := w.conn(name)
+		check(t, err)
+		cfg.RuntimeParams["statement_timeout"] = "10"
+		return cfg, nil
+	}
+	if _, err := readZones(ctx, hurried, "h1", time.Now(), nil); err != nil {
+		t.Errorf("readZones with a short statement_timeout: %v", err)
 	}
 
 	// The checksums tell zones apart that have differed only in the past, and depend on nothing else.

@@ -53,7 +53,6 @@ type Monitor struct {
 	losesPackets func() (backends []string)
 	// zonesInterval is 0 unless CompareHosts was called.
 	zonesInterval time.Duration
-	samples       zoneSamples
 
 	observations atomic.Pointer[map[string]cluster.Observation]
 

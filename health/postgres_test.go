@@ -381,38 +381,42 @@ func TestSampleForgets(t *testing.T) {
 	}
 }
 
-// TestConfigVersion checks that a probe shows a reload, even if the monitor role may not read its time.
+// TestConfigVersion checks that a probe shows a reload, even if the monitor role may neither read its time nor list the settings.
 func TestConfigVersion(t *testing.T) {
 	pg := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	conn := ConnConfig(func(string) (*pgconn.Config, error) {
 		return pgconn.ParseConfig(pg.DSN("postgres", pgtest.MonitorUser))
 	})
-	version := func(ctx context.Context) string {
-		p := prober{walOptional: func() bool { return false }}
-		session, raw, err := p.connector.connect(ctx, conn, "h1", loginTimeout)
-		if err != nil {
-			t.Fatal(err)
-		}
-		c := pgprobe.Keep(session, raw, nil)
-		defer c.Close()
-		f, err := p.firstQuery(ctx, c, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return f.configVersion
-	}
-	run := func(sql string) {
-		if err := pg.Exec(t.Context(), "postgres", sql); err != nil {
-			t.Fatal(err)
-		}
-	}
+	run := func(sql string) { check(t, pg.Exec(t.Context(), "postgres", sql)) }
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	for _, zone := range []string{"Asia/Tokyo", "Etc/GMT"} {
-		before := version(ctx)
-		run("ALTER SYSTEM SET TimeZone = '" + zone + "'")
+	for _, c := range []struct{ revoked, zone, bytea string }{
+		{"", "Asia/Tokyo", "escape"}, {"pg_conf_load_time", "Etc/GMT", "hex"}, {"pg_show_all_settings", "Asia/Tokyo", "escape"},
+	} {
+		if c.revoked != "" {
+			run("REVOKE EXECUTE ON FUNCTION " + c.revoked + " FROM PUBLIC")
+		}
+		p := prober{walOptional: func() bool { return false }}
+		session, raw, err := p.connector.connect(ctx, conn, "h1", loginTimeout)
+		check(t, err)
+		kept := pgprobe.Keep(session, raw, nil)
+		defer kept.Close()
+		f, err := p.firstQuery(ctx, kept, nil)
+		check(t, err)
+		probe := func() *serverInfo {
+			f, err = queryServerInfo(ctx, kept, p.executeSQL(f), f)
+			check(t, err)
+			return f
+		}
+		before := f.configVersion
+		if got := probe().configVersion; got != before {
+			t.Errorf("revoked %q: the version is %q without a reload, want %q", c.revoked, got, before)
+		}
+		run("ALTER SYSTEM SET TimeZone = '" + c.zone + "'")
 		run("SELECT pg_reload_conf()")
-		await.True(t, "the version changes", func() bool { return version(ctx) != before })
-		run("REVOKE EXECUTE ON FUNCTION pg_conf_load_time FROM PUBLIC")
+		await.True(t, "the version changes", func() bool { return probe().configVersion != before })
+		run("ALTER SYSTEM SET bytea_output = " + c.bytea)
+		run("SELECT pg_reload_conf()")
+		await.True(t, "the probe has the new setting", func() bool { return probe().settings["bytea_output"] == c.bytea })
 	}
 }

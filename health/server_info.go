@@ -73,6 +73,8 @@ type serverInfo struct {
 	replicas       []replica
 }
 
+func (f *serverInfo) major() int { return f.version / 10000 }
+
 // replica is a row of pg_stat_replication.
 type replica struct {
 	appName, slot    string
@@ -163,6 +165,19 @@ const endedSQL = `CASE WHEN NOT pg_is_in_recovery() THEN
 const reportedValuesSQL = `(SELECT string_agg(current_setting(n), ' ') FROM unnest(ARRAY['TimeZone', 'DateStyle', 'IntervalStyle',
 		'standard_conforming_strings', 'default_transaction_read_only', 'search_path']) n)`
 
+// withoutRefusedFunction returns query without the function that err refuses, if the probe can do without that.
+func withoutRefusedFunction(query string, err error) string {
+	switch why := pgprobe.Unavailable(err); {
+	case strings.Contains(why, "pg_conf_load_time"):
+		// Nothing else shows every reload, so each probe gets a new stamp and reads the settings.
+		query = strings.ReplaceAll(query, settingsStampSQL, "clock_timestamp()::text")
+		return strings.ReplaceAll(query, keepalive.LoadedSQL, reportedValuesSQL)
+	case strings.Contains(why, "pg_show_all_settings"):
+		return strings.ReplaceAll(query, allSettingsSQL, outputSettingsSQL)
+	}
+	return query
+}
+
 // startedSQL is an SQL expression for the server's start time in microseconds since 1970.
 const startedSQL = `(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint`
 
@@ -179,8 +194,8 @@ func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last
 	// The connection has the server's default isolation level, which may be serializable. A standby rejects that.
 	results, err := conn.Exec(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "+query)
 	answered := time.Now()
-	if strings.Contains(pgprobe.Unavailable(err), "pg_conf_load_time") && strings.Contains(query, keepalive.LoadedSQL) {
-		return queryServerInfo(ctx, conn, "DEALLOCATE ALL; "+strings.ReplaceAll(query, keepalive.LoadedSQL, reportedValuesSQL), last)
+	if other := withoutRefusedFunction(query, err); other != query {
+		return queryServerInfo(ctx, conn, "DEALLOCATE ALL; "+other, last)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("query health: %w", err)

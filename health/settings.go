@@ -18,6 +18,8 @@ import (
 //     that only one of the servers knows is ignored, because a minor version may have added it.
 //  2. extensionSettings, which pg_settings lacks until a session has loaded their library.
 //  3. The server's encoding and its format of times.
+//
+// If the monitor role may not list the settings, outputSettingsSQL replaces that list.
 
 // harmlessSettings matches the settings that cannot change the result of a read: they concern plans, resources, time
 // limits, logging, monitoring, writes and file paths, or differ by nature. The probe reports default_transaction_isolation
@@ -60,10 +62,20 @@ var extensionSettings = map[string]string{
 // settingsStampSQL is an SQL expression that changes whenever the session's settings may have changed.
 const settingsStampSQL = `pg_backend_pid() || ' ' || ` + keepalive.LoadedSQL
 
+// allSettingsSQL lists the settings. outputSettingsSQL has the same form, but only the built-in settings that affect output.
+const (
+	allSettingsSQL    = "pg_show_all_settings()"
+	outputSettingsSQL = `(SELECT name, current_setting(name, true) AS setting, 'user' AS context FROM unnest('{
+		server_encoding, DateStyle, IntervalStyle, TimeZone, timezone_abbreviations, extra_float_digits, bytea_output, xmlbinary, xmloption,
+		lc_messages, lc_monetary, lc_numeric, lc_time, standard_conforming_strings, backslash_quote, escape_string_warning, array_nulls,
+		transform_null_equals, quote_all_identifiers, default_text_search_config, search_path, row_security, gin_fuzzy_search_limit,
+		client_min_messages, integer_datetimes, lo_compat_privileges}'::text[]) name WHERE current_setting(name, true) IS NOT NULL) listed`
+)
+
 // settingsSQL is an SQL expression for the compared settings as a JSON object. Listing them costs eight times as much as the
 // rest of a probe, so it is NULL if $1 is the current stamp. It avoids the view pg_settings, which some installations revoke.
 var settingsSQL = `CASE WHEN ` + settingsStampSQL + ` <> $1 THEN (SELECT json_object_agg(name, setting) FROM (
-		SELECT name, setting FROM pg_show_all_settings()
+		SELECT name, setting FROM ` + allSettingsSQL + `
 		WHERE (context IN ('user', 'superuser') OR name IN ('server_encoding', 'integer_datetimes')) AND name !~ '` + harmlessSettings + `'
 		UNION SELECT name, current_setting(name, true) FROM unnest('{` + strings.Join(slices.Sorted(maps.Keys(extensionSettings)), ",") + `}'::text[]) name
 		WHERE current_setting(name, true) <> '') s) END`

@@ -25,6 +25,7 @@ type zoneRules struct {
 	items  map[zoneKey]zoneRule
 	inUse  map[string]bool // the zones of the server, its databases and its roles, in lower case
 	digest string          // checksum of items
+	year   int             // see newZoneSamples; the checksums of two years are not comparable
 	// tried is nil unless the server cannot list its zones, which a dangling link among the files causes. It then has the
 	// names that were tried instead, in lower case, and nothing is known about the others. borrowed is true if they include
 	// those of another server.
@@ -43,7 +44,7 @@ type zoneKey struct {
 type zoneRule struct{ coarse, fine string }
 
 const (
-	// zonesPerQuery keeps each query shorter than a usual log_min_duration_statement.
+	// zonesPerQuery keeps each query shorter than a usual log_min_duration_statement. The fine samples get a query per zone.
 	zonesPerQuery = 100
 	// maxFineZones limits the zones that get the fine samples, each of which costs as much as 80 others.
 	maxFineZones = 8
@@ -98,8 +99,9 @@ func (s zoneSamples) checksumsSQL(series string, zones []string) string {
 	FROM unnest(ARRAY[` + strings.Join(literals, ", ") + `]) name`
 }
 
-// readZones logs in to a backend and reads its time zones. other has the zones of another server that can list them, or is nil.
-func readZones(ctx context.Context, conn ConnConfig, backend string, samples zoneSamples, other *zoneRules) (*zoneRules, error) {
+// readZones logs in to a backend and reads its time zones with the samples of the year of now. other has the zones of another
+// server that can list them, or is nil.
+func readZones(ctx context.Context, conn ConnConfig, backend string, now time.Time, other *zoneRules) (*zoneRules, error) {
 	ctx, cancel := context.WithTimeout(ctx, zonesTimeout)
 	defer cancel()
 	pg, _, err := new(connector).connect(ctx, conn, backend, loginTimeout)
@@ -107,10 +109,10 @@ func readZones(ctx context.Context, conn ConnConfig, backend string, samples zon
 		return nil, err
 	}
 	defer pgprobe.Disconnect(pg)
-	z := &zoneRules{items: make(map[zoneKey]zoneRule), inUse: make(map[string]bool)}
+	z := &zoneRules{items: make(map[zoneKey]zoneRule), inUse: make(map[string]bool), year: now.UTC().Year()}
 	names, err := z.readNames(ctx, pg, other)
 	if err == nil {
-		err = z.readRules(ctx, pg, samples, names)
+		err = z.readRules(ctx, pg, names)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the time zones: %w", err)
@@ -138,7 +140,7 @@ func (z *zoneRules) readNames(ctx context.Context, pg *pgconn.PgConn, other *zon
 		}
 		return words("SELECT " + expression)
 	}
-	if err = eachRow(ctx, pg, "SET jit = off; "+zonesInUseSQL, func(r *row) { z.inUse[r.text()] = true }); err == nil {
+	if err = eachRow(ctx, pg, "SET statement_timeout = 0; SET jit = off; "+zonesInUseSQL, func(r *row) { z.inUse[r.text()] = true }); err == nil {
 		err = eachRow(ctx, pg, mayTrapSQL, func(*row) { mayTrap = true })
 	}
 	abbreviations := list(abbreviationsSQL)
@@ -184,7 +186,8 @@ func isAlias(name string) bool {
 }
 
 // readRules reads the checksums of the named zones.
-func (z *zoneRules) readRules(ctx context.Context, pg *pgconn.PgConn, samples zoneSamples, names []string) (err error) {
+func (z *zoneRules) readRules(ctx context.Context, pg *pgconn.PgConn, names []string) (err error) {
+	samples := newZoneSamples(z.year)
 	all := slices.DeleteFunc(names, func(name string) bool { return !z.knows(zoneKey{cluster.ItemZone, name}) })
 	inUse := slices.DeleteFunc(slices.Clone(all), func(name string) bool { return !z.inUse[strings.ToLower(name)] })
 	for zones := range slices.Chunk(all, zonesPerQuery) {
@@ -195,13 +198,15 @@ func (z *zoneRules) readRules(ctx context.Context, pg *pgconn.PgConn, samples zo
 			})
 		}
 	}
-	if err != nil || len(inUse) == 0 {
-		return err
+	for zone := range slices.Chunk(inUse[:min(len(inUse), maxFineZones)], 1) {
+		if err == nil {
+			err = eachRow(ctx, pg, samples.checksumsSQL(samples.fine, zone), func(r *row) {
+				key := zoneKey{cluster.ItemZone, r.text()}
+				z.items[key] = zoneRule{coarse: z.items[key].coarse, fine: r.text()}
+			})
+		}
 	}
-	return eachRow(ctx, pg, samples.checksumsSQL(samples.fine, inUse[:min(len(inUse), maxFineZones)]), func(r *row) {
-		key := zoneKey{cluster.ItemZone, r.text()}
-		z.items[key] = zoneRule{coarse: z.items[key].coarse, fine: r.text()}
-	})
+	return err
 }
 
 // eachRow runs sql and calls f for each row.

@@ -89,9 +89,9 @@ func TestHostDifferences(t *testing.T) {
 	}
 	all := lb.DifferingHosts(map[string]cluster.Observation{
 		"zones": {Host: &cluster.HostDifference{Zones: map[string]cluster.HostItem{
-			"america/asuncion": {Kind: cluster.ItemZone}, "us/eastern": {Kind: cluster.ItemZone, StandbyLacks: true}, "ist": {Kind: cluster.ItemAbbreviation},
+			"america/asuncion": {Kind: cluster.ItemZone}, "us/eastern": {Kind: cluster.ItemZone, InUse: true, StandbyLacks: true}, "ist": {Kind: cluster.ItemAbbreviation},
 		}}},
-		"lost":  {Host: &cluster.HostDifference{ZoneLost: true, Zones: map[string]cluster.HostItem{"japan": {Kind: cluster.ItemZone, PrimaryLacks: true}}}},
+		"lost":  {Host: &cluster.HostDifference{ZoneLost: true, Zones: map[string]cluster.HostItem{"japan": {Kind: cluster.ItemZone, InUse: true, PrimaryLacks: true}}}},
 		"files": {Host: &cluster.HostDifference{Dictionaries: []cluster.HostItem{{Name: "english.stop"}}}},
 	})
 	for _, c := range []struct {
@@ -116,6 +116,13 @@ func TestHostDifferences(t *testing.T) {
 	} {
 		if got := all.Affect(c.standby, c.uses, c.zone); got != c.want {
 			t.Errorf("Affect(%q, %05b, %q) = %t, want %t", c.standby, c.uses, c.zone, got, c.want)
+		}
+	}
+	for zone, want := range map[string]bool{"": true, "UTC": false, "America/Asuncion": true, "US/Eastern": true, "Japan": false} {
+		for standby, want := range map[string]bool{"zones": want, "lost": false, "files": false, "equal": false} {
+			if got := all.AffectOwnZone(standby, lb.AllHostData|lb.Login, zone); got != want {
+				t.Errorf("AffectOwnZone(%q, %q) = %t, want %t", standby, zone, got, want)
+			}
 		}
 	}
 	for text, want := range map[string]bool{

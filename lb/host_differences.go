@@ -31,13 +31,8 @@ func (all HostDifferences) Affect(standby string, uses HostData, zone string) bo
 	if uses == 0 {
 		return false
 	}
-	zone = strings.ToLower(zone)
 	for name, d := range all {
-		own, differs := d.Zones[zone]
-		if !differs {
-			own, differs = d.Zones[strings.TrimPrefix(zone, "posix/")]
-		}
-		differs = differs && own.Kind == cluster.ItemZone
+		own, differs := differingZone(d, zone)
 		switch {
 		case standby != "" && name != standby:
 		case differs && own.StandbyLacks,
@@ -49,6 +44,33 @@ func (all HostDifferences) Affect(standby string, uses HostData, zone string) bo
 		}
 	}
 	return false
+}
+
+// AffectOwnZone is Affect for a session that cannot use the primary. It considers only the session's zone, and ignores that
+// the primary lacks it. A zone of "" stands for any zone that a login may get.
+func (all HostDifferences) AffectOwnZone(standby string, uses HostData, zone string) bool {
+	d := all[standby]
+	if d == nil {
+		return false
+	}
+	if zone == "" {
+		for _, item := range d.Zones {
+			if item.InUse && item.StandbyLacks {
+				return true
+			}
+		}
+	}
+	own, differs := differingZone(d, zone)
+	return differs && (own.StandbyLacks || uses&SessionZone != 0 && !own.PrimaryLacks)
+}
+
+// differingZone returns the difference in the zone that a value of TimeZone names.
+func differingZone(d *cluster.HostDifference, zone string) (item cluster.HostItem, differs bool) {
+	zone = strings.ToLower(zone)
+	if item, differs = d.Zones[zone]; !differs {
+		item, differs = d.Zones[strings.TrimPrefix(zone, "posix/")]
+	}
+	return item, differs && item.Kind == cluster.ItemZone
 }
 
 // maxZoneName exceeds the length of every zone's name.

@@ -50,6 +50,7 @@ func TestHostDifferences(t *testing.T) {
 		{"", where + " WHERE timezone(concat('America/', 'Lima'), timestamp '2026-01-01') IS NOT NULL", "", false, false},
 		{"", where + " WHERE to_tsvector('english', 'cats') IS NOT NULL", "", false, false},
 		{hint + "BEGIN READ ONLY;" + where, withTime, "", true, false},
+		{hint + "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;" + where, where + " WHERE to_tsvector('english', 'cats') IS NOT NULL", "", false, false},
 		{hint + "BEGIN READ ONLY;" + where + ";SET LOCAL timezone = 'America/Lima'", withTime, "", false, false},
 	}
 	for _, d := range []*cluster.HostDifference{nil, {

@@ -32,13 +32,13 @@ func (e *sessionEnv) LeavesServer(uses lb.HostData, zone string) bool {
 func (s *clientSession) withFittingHosts(standbys []lb.Candidate, hosts lb.HostDifferences) []lb.Candidate {
 	use := *cmp.Or(s.env.hostUse, new(hostUse))
 	use.zone = cmp.Or(use.zone, s.client.startupZone())
-	fitting := func(data lb.HostData) []lb.Candidate {
-		return slices.DeleteFunc(slices.Clone(standbys), func(c lb.Candidate) bool { return hosts.Affect(c.Name, data|lb.Session|lb.Login, use.zone) })
+	without := func(affected func(string, lb.HostData, string) bool) []lb.Candidate {
+		return slices.DeleteFunc(slices.Clone(standbys), func(c lb.Candidate) bool { return affected(c.Name, use.data|lb.Session|lb.Login, use.zone) })
 	}
-	if all := fitting(use.data); len(all) > 0 || !s.upstream.server.cfg.Load().standbysOnly(s.client) {
+	if all := without(hosts.Affect); len(all) > 0 || !s.upstream.server.cfg.Load().standbysOnly(s.client) {
 		return all
 	}
-	return fitting(use.data & lb.SessionZone)
+	return without(hosts.AffectOwnZone)
 }
 
 var zoneOption = regexp.MustCompile(`(?i)(?:-c\s*|--)timezone=(\S+)`)

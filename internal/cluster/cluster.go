@@ -158,8 +158,8 @@ type Observation struct {
 	Incompatible string
 	// Host is set for a standby whose host has other time zones or text search files than the primary's.
 	Host *HostDifference
-	// DiffersSince is when this member found Host, or other settings or collations than on the primary. It is zero if
-	// there is no such difference.
+	// DiffersSince is when this member found Host, or another major version, settings or collations than on the primary.
+	// It is zero if there is no such difference.
 	DiffersSince  time.Time
 	ProbeDuration time.Duration
 }

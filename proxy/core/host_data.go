@@ -22,8 +22,10 @@ func (c *Core) noteHostData(m *message, b []byte) {
 		m.hostData |= lb.SessionZone
 	}
 	setsZone := v.Setter || v.Effects&lb.EffectMeaning != 0
+	const snapshot = lb.EffectReadOnly | lb.EffectIsolation
+	beginsUnmovable := v.Effects&lb.EffectBegin != 0 && (readOnly || v.Effects&snapshot == snapshot)
 	switch {
-	case v == unsafeVerdict, v.Unread, readOnly && v.Effects&lb.EffectBegin != 0: // that session's transaction cannot move later
+	case v == unsafeVerdict, v.Unread, beginsUnmovable:
 		m.hostData |= lb.AllHostData
 	case m.hostData&lb.SessionZone == 0 && !setsZone:
 	case hosts.Named(b) || m.st != nil && hosts.Named(m.st.sqlText()):

@@ -668,8 +668,8 @@ var Kinds = []Kind{
 	{
 		Name: "results_differ", Severity: Note,
 		Text:    "its results could differ from the primary's, so this standby %s",
-		Meaning: "A standby has [other settings, collations, time zones or text search files](load-balancing.md#standbys-that-would-compute-another-result) than the primary. It serves no reads, or none that may use the zones or files.",
-		Remedy:  "Give the server the primary's value of the setting, or give its host the same packages and files.",
+		Meaning: "A standby has [another major version, or other settings, collations, time zones or text search files](load-balancing.md#standbys-that-would-compute-another-result) than the primary. It serves no reads, or none that may use the zones or files.",
+		Remedy:  "Give the server the primary's version or value of the setting, or give its host the same packages and files.",
 		Alert:   Alert{Level: "info", For: "15m", Summary: "$backend is excluded from reads because its results could differ"},
 	},
 	{
