@@ -31,7 +31,6 @@ var reads = []string{
 	"SELECT time_bucket('1 day', at), first(v, at) FROM measures GROUP BY 1 ORDER BY 1",
 	// Debian's edition of TimescaleDB accepts gap filling only if no row matches.
 	"SELECT time_bucket_gapfill('1 day', at), locf(avg(v)), interpolate(avg(v)) FROM measures WHERE at > '2021-01-01' AND at < '2021-01-03' GROUP BY 1",
-	"SELECT count(*) FROM parts",
 	"SELECT * FROM people WHERE email = 'a@B' AND tags -> 'a' = 'b' AND path <@ 'a' AND email::text % 'a@b'",
 	"SELECT unaccent('a'), digest('a', 'sha1'), levenshtein('a', 'b'), earth_distance(ll_to_earth(1, 2), ll_to_earth(3, 4)), int_array_aggregate(1)",
 }
@@ -76,6 +75,14 @@ func TestExtensions(t *testing.T) {
 	for _, sql := range reads {
 		balanced(t, conn, sql)
 	}
+	const partitioned = "SELECT count(*) FROM parts"
+	await.Until(t, "a standby runs the read of a partitioned table unprepared", func(context.Context) error {
+		before := p.PrepareReads(t, "prepared")
+		if got, want := query(t, conn, partitioned), query(t, direct, partitioned); got != want {
+			t.Fatalf("%s returned %s, want %s", partitioned, got, want)
+		}
+		return await.Equal(fmt.Sprintf("%s, prepared %d", route(t, conn), p.PrepareReads(t, "prepared")-before), "standby, prepared 0")
+	})
 	for sql, pins := range onPrimary {
 		t.Run(sql, func(t *testing.T) {
 			conn := connect(t, through)

@@ -240,8 +240,8 @@ var preparationRemedies = []remedy{
 	},
 	{
 		routing.Ineligible, "let the driver prepare",
-		scene{pool: parameters, way: extended, script: "SELECT now()"},
-		scene{pool: parameters, way: prepared, script: "SELECT now()"},
+		scene{pool: parameters, way: extended, script: "SELECT 'now'::timestamptz"},
+		scene{pool: parameters, way: prepared, script: "SELECT 'now'::timestamptz"},
 	},
 	{routing.PrepareOff, "add a rule to pool.prepare", scene{pool: "session", way: extended}, scene{pool: parameters, way: extended}},
 	{
