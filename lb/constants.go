@@ -40,6 +40,12 @@ const (
 // IsString reports whether the server must infer the type of the parameter.
 func (c Constant) IsString() bool { return c.Type == oidUnknown }
 
+// MayOverflow reports whether the constant in sql is a number that may be out of range for a floating-point column.
+func (c Constant) MayOverflow(sql []byte) bool {
+	const safeLength = 30
+	return c.Type == oidNumeric && (c.End-c.Start > safeLength || bytes.ContainsAny(sql[c.Start:c.End], "eE"))
+}
+
 // AppendValue appends the value of the constant in sql to dst, in text format.
 func (c Constant) AppendValue(dst, sql []byte) []byte {
 	text := sql[c.Start:c.End]

@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// Guards are statements that never run. They precede each execution of a statement that pgproxy has prepared, and fail if
+// Guards are statements that never run. They precede each Execute of a statement that pgproxy has prepared, and fail if
 // that statement would no longer mean what its query string means now.
 type Guards struct {
-	// Columns stays prepared. Its Describe locks the tables, and fails if a column that may have decided the type of a
-	// parameter has changed. It is "" if the statement has no table.
+	// Columns stays prepared. Its Describe fails if a column that may have decided the type of a parameter has
+	// changed. It is "" if the statement has no table.
 	//
 	// For a read by key, its first column has the table's row type, so it also fails if the table was replaced. The
 	// second has the type to which the table's name leads, which is usually the same. The columns of the conditions follow.
@@ -25,11 +25,12 @@ type Guards struct {
 const guardAlias = "pgproxy_guard"
 
 // KeyGuards returns the guards for sql, whose verdict has Keyed. It returns false if sql has a string constant or NULL,
-// whose meaning a prepared statement would keep after a change of a setting or an enum type.
+// whose meaning a prepared statement would keep after a change of a setting or an enum type. It also does for a
+// minus sign, because the negation of a parameter can overflow, which a generic plan notices later or never.
 func KeyGuards(sql []byte, settings LexSettings) (Guards, bool) {
 	st, untyped := onlyStatement(sql, settings)
 	read, ok := st.keyedRead()
-	if !ok || untyped {
+	if !ok || untyped || slices.ContainsFunc(st, func(t token) bool { return t.self('-') }) {
 		return Guards{}, false
 	}
 	var columns strings.Builder

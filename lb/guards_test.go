@@ -18,9 +18,9 @@ func TestKeyGuards(t *testing.T) {
 	if got, ok := lb.KeyGuards([]byte(sql), guardLexing); !ok || got != want {
 		t.Errorf("KeyGuards(%q) = %q, %v, want %q", sql, got, ok, want)
 	}
-	for _, value := range []string{"'a'", "E'a'", "$$a$$", "N'a'", "NULL"} {
+	for _, value := range []string{"'a'", "E'a'", "$$a$$", "N'a'", "NULL", "-$2"} {
 		if _, ok := lb.KeyGuards([]byte("SELECT * FROM t WHERE id = $1 AND a = "+value), guardLexing); ok {
-			t.Errorf("KeyGuards accepts the constant %s, want it to be refused", value)
+			t.Errorf("KeyGuards accepts the value %s, want it to be refused", value)
 		}
 	}
 }

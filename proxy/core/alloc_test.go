@@ -54,7 +54,7 @@ func TestKeyedReadsAllocateNothing(t *testing.T) {
 		s := startBenchSession(t, New(env), NewStatements())
 		const guard = "columns 1:16385 0:16385 1:23"
 		s.run(t, roundTripOf(t, client, append([]string{"1", "t", "columns 1:23", "1", "t", guard, "2"}, selectRow...)))
-		later := roundTripOf(t, client, append([]string{"t", guard, "1", "2"}, selectRow...))
+		later := roundTripOf(t, client, append([]string{"2", "t", guard, "1"}, selectRow...))
 		if allocs := testing.AllocsPerRun(100, func() { s.run(t, later) }); allocs > 0 || env.runs[RunPrepared] < 100 || len(env.unfit) > 0 {
 			t.Errorf("%s: %v allocations, runs %v", client[0], allocs, env.runs)
 		}

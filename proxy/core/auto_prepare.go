@@ -18,20 +18,20 @@ import (
 //     earlier in search_path. The name is only a checksum, so the connection keeps all of these to compare them.
 //  2. A standby prepares a statement only after it has replayed the last schema change. Otherwise it would keep
 //     the former types.
-//  3. The client's Parse is not sent. Its ParseComplete is written when BindComplete arrives, so the client
-//     receives nothing before the server has accepted the statement.
+//  3. The client's Parse is not sent. Its ParseComplete is written together with its BindComplete, so the client
+//     receives no response before the server has accepted the statement.
 //  4. After an error before the first row, the batch runs once more as the client sent it. That hides "cached plan must not
 //     change result type", and gives any other error its usual text and place. It also hides the errors of expressions that a
 //     custom plan would have removed. Rows that have not left the core yet are withdrawn. A cancellation or timeout is
 //     forwarded, because it must end the statement. A notice of the parser causes a second try too, because later executions
-//     would lack it.
+//     would lack it. A notice at the client's Bind is forwarded.
 //  5. If the client has described the statement in an earlier batch, the columns of the connection's statement
 //     are compared with that description. If they differ, the batch runs once more too.
 //  6. No later batch may overtake the second try. So a batch with more input behind it stays unnamed, and input
 //     that arrives later waits.
 //  7. A read stays unnamed if the proxy finds that the statement may be slower when it is prepared (timed_read.go).
-//  8. After such a notice, after an error that came too late to hide, or if the second try succeeds, the statement is
-//     unfit. It is not prepared again for this version of the schema.
+//  8. After a notice before the Execute, after an error that came too late to hide, or if the second try succeeds, the
+//     statement is unfit. It is not prepared again for this version of the schema.
 //  9. A later Bind of the client's unnamed statement prepares that, with the types and columns of the connection's statement.
 //
 // guards.go checks each execution against the schema, and keyed_read.go has the rules for reads by key.
@@ -164,7 +164,6 @@ func (c *Core) autoStatementFor(st *statement, hash uint32, terms PrepareTerms, 
 			return nil
 		}
 		s.noteUse(have)
-		s.sendGuards(have.auto)
 		return have.auto
 	}
 	p := c.exchange.preparer(slot)
@@ -291,7 +290,8 @@ func (x *exchange) sendPrepared(slot Slot, a *autoStatement, m *message, b []byt
 	own, cut := bindTo(s.out.buffer(), b, m.n, a.name)
 	s.out.written(own)
 	s.putMessage(nil, cut, b, at)
-	s.push(pendingResponse{kind: pgwire.Bind, st: m.st, changeSeq: x.input.queued[0].changeSeq, auto: a})
+	s.guardBind(a, m.st)
+	s.push(pendingResponse{kind: pgwire.Bind, held: true, st: m.st, changeSeq: x.input.queued[0].changeSeq, auto: a})
 }
 
 // allowSecondTry lets an error of the Execute that has just been sent for a cause a second try.
@@ -301,19 +301,28 @@ func (s *server) allowSecondTry(a *autoStatement) {
 	}
 }
 
-var parseComplete = pgwire.AppendEmpty(nil, pgwire.ParseComplete)
+var (
+	parseComplete = pgwire.AppendEmpty(nil, pgwire.ParseComplete)
+	bindComplete  = pgwire.AppendEmpty(nil, pgwire.BindComplete)
+)
 
-// completeBind is called when the server has completed the Bind e of a prepared plain read. It answers the client's Parse, if
-// the batch has one (rule 3).
-func (x *exchange) completeBind(slot Slot, e *pendingResponse) {
-	if e.auto.bound = true; e.changeSeq == 0 {
+// completeBind answers the client's Bind of a prepared plain read, which is held and has become the oldest pending response. It
+// also answers the client's Parse, if the batch has one (rule 3).
+func (x *exchange) completeBind(s *server) {
+	e := s.pop()
+	if e.hidden { // the read has been abandoned
 		return
 	}
-	x.statements.confirm(e.changeSeq)
-	if e.auto.described.result != 0 {
-		e.st.ranAs = &e.auto.described
+	if e.changeSeq != 0 {
+		x.statements.confirm(e.changeSeq)
+		if e.auto.described.result != 0 {
+			e.st.ranAs = &e.auto.described
+		}
+		if x.shouldForwardResponse(s.slot, pgwire.ParseComplete, nil) {
+			x.toClient(s.slot, parseComplete)
+		}
 	}
-	if x.shouldForwardResponse(slot, pgwire.ParseComplete, nil) {
-		x.toClient(slot, parseComplete)
+	if x.shouldForwardResponse(s.slot, pgwire.BindComplete, nil) {
+		x.toClient(s.slot, bindComplete)
 	}
 }

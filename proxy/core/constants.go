@@ -2,6 +2,7 @@ package core
 
 import (
 	"encoding/binary"
+	"slices"
 	"strconv"
 
 	"github.com/pgproxy/pgproxy/internal/postgres/pgwire"
@@ -41,6 +42,10 @@ func (c *Core) prepareQuery(base []byte) *autoStatement {
 	}
 	q, sql := c.buffers.query, m.sqlText(base)
 	if m.n != pgwire.HeaderLen+len(sql)+1 || !c.env.FindParameters(sql, terms.ByKey, &q.found) {
+		return nil
+	}
+	// failingCasts would come too late for the first execution, whose plan is generic under force_generic_plan.
+	if terms.ByKey && slices.ContainsFunc(q.found.List, func(c lb.Constant) bool { return c.MayOverflow(sql) }) {
 		return nil
 	}
 	q.st.parse = appendParameterizedParse(q.st.parse[:0], sql, q.found.List)
@@ -97,7 +102,7 @@ func (x *exchange) sendParameterized(slot Slot, a *autoStatement, m *message, b 
 	s := x.server[slot]
 	x.statements.confirm(m.changeSeq)
 	s.out.written(appendConstantsBind(s.out.buffer(), a.name, b[pgwire.HeaderLen:], constants))
-	s.push(pendingResponse{kind: pgwire.Bind, hidden: true, auto: a})
+	s.guardBind(a, nil)
 	s.out.write(describeMessage)
 	s.push(pendingResponse{kind: pgwire.Describe})
 	x.send(slot, &message{typ: pgwire.Execute, verdict: m.verdict}, executeMessage, -1, false)

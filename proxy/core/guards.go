@@ -10,17 +10,20 @@ import (
 )
 
 // PostgreSQL analyzes a prepared statement again after its tables have changed, but keeps the types of its parameters. It
-// does not notice a table that hides another, or a lost privilege on a schema. The guards of lb.Guards precede each Bind
-// of an autoStatement, in the same batch and transaction:
+// does not notice a table that hides another, or a lost privilege on a schema. The guards of lb.Guards follow each Bind
+// of an autoStatement but the first, in the same batch and transaction:
 //
-//	Describe of the column guard;  Parse of the name guard;  Bind;  Execute;  Sync
+//	Bind;  Describe of the column guard;  Parse of the name guard;  Execute;  Sync
 //
-//  1. The column guard is prepared together with the statement, while that holds the locks on its tables. Its Describe takes
-//     these locks again, so the read sees a migration for which it has waited.
-//  2. Only a read by key has a name guard, and therefore needs no event trigger. That guard replaces the connection's
-//     unnamed statement.
-//  3. The server itself raises an error if a guard finds a difference, and skips the Execute. The second try is then the only
-//     execution, even if a view with side effects has replaced the table.
+//  1. The Bind takes the locks, so the server reports a wait for them with the read's own query string. The guards then see
+//     a migration for which the read has waited.
+//  2. The column guard is prepared together with the statement, while that holds the locks on its tables.
+//  3. Only a read by key has a name guard, and therefore needs no event trigger. That guard replaces the connection's
+//     unnamed statement, but leaves the unnamed portal alone. The Execute makes the server report the read again.
+//  4. The server itself raises an error if a guard finds a difference, and skips the Execute. The second try is then the only
+//     execution, even if a view with side effects has replaced the table. The Bind has only planned that view, which calls no
+//     volatile function.
+//  5. The client's BindComplete is held until the guards have passed, because its own messages may fail earlier.
 
 // guardSuffix follows the name of an autoStatement in the name of its column guard.
 const guardSuffix = "_guard"
@@ -61,8 +64,13 @@ func (s *server) hasGuard(a *autoStatement) bool {
 	return a.guards.name == "" || s.has(a.guards.name, a.version)
 }
 
-// sendGuards sends the guards that must precede a further Bind of a.
-func (s *server) sendGuards(a *autoStatement) {
+// guardBind awaits the response to the Bind of a that has just been sent, and sends the guards. st is the client's
+// statement, or nil for a simple query.
+func (s *server) guardBind(a *autoStatement, st *statement) {
+	s.push(pendingResponse{kind: pgwire.Bind, hidden: true, st: st, auto: a})
+	if !a.bound { // the statement has just been parsed
+		return
+	}
 	g := &a.guards
 	if g.name != "" {
 		s.inject(g.describe, pendingResponse{kind: pgwire.Describe, auto: a})
@@ -76,19 +84,29 @@ func (s *server) sendGuards(a *autoStatement) {
 // learnKey completes the name guard from the RowDescription of the column guard. types is the statement's
 // ParameterDescription. learnKey returns false if another type has the table's name, or a condition compares something other
 // than a column. It also does if a column has a user-defined type that no parameter has, because another search_path could then
-// find that type's own operator.
+// find that type's own operator, or if a parameter may need one of failingCasts.
 func (g *guards) learnKey(description []byte, types string) bool {
 	columns := columnsOf(description)
 	if len(columns) < 3 || columns[0].table == 0 || columns[0].typ != columns[1].typ || !allInTables(columns[2:]) {
 		return false
 	}
+	isParameter := func(typ uint32) bool { return hasType([]byte(types), func(oid uint32) bool { return oid == typ }) }
 	for _, column := range columns[2:] {
-		if column.typ >= firstUserOID && !hasType([]byte(types), func(oid uint32) bool { return oid == column.typ }) {
+		if from, casts := failingCasts[column.typ]; casts && isParameter(from) || column.typ >= firstUserOID && !isParameter(column.typ) {
 			return false
 		}
 	}
 	g.parse = pgwire.AppendParse(nil, "", g.sql.Name, []uint32{columns[0].typ})
 	return true
+}
+
+// failingCasts maps the type of a column to the type of a parameter whose implicit cast for the comparison can fail. A custom
+// plan raises that error at Bind, and a generic plan only if a row reaches the condition.
+var failingCasts = map[uint32]uint32{
+	700:  1700, // real from numeric
+	701:  1700, // double precision from numeric
+	26:   20,   // oid from bigint
+	2205: 20,   // regclass from bigint
 }
 
 // describedColumn holds the OIDs of a result column's table and type. table is 0 for an expression.

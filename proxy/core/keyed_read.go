@@ -11,6 +11,8 @@ package core
 //     because a table that has grown would keep its sequential scan.
 //  4. A connection that has reached pool.statements makes room only once in evictEvery tries, so that many different reads
 //     neither keep replacing each other nor evict the clients' own statements.
+//  5. The session has set no custom setting. The table may have got a policy that the catalog lacks, and a plan would keep
+//     the tenant that an IMMUTABLE function of that policy has returned.
 const (
 	maxSpent   = 400
 	evictEvery = 251 // a prime, so that no pattern of reads always misses its turn
@@ -24,7 +26,8 @@ func (c *Core) prepareTerms(keyed, ruled bool) (PrepareMode, PrepareTerms) {
 		mode = PrepareOff
 	}
 	sharing := c.exchange.batchSharing()
-	plansLast := !sharing.FoldsSettings || !c.exchange.pooled()
+	hasTenant := c.settings.hasTenant() || c.exchange.inStandbyTx() // see atRestWithTenant
+	plansLast := !hasTenant && (!sharing.FoldsSettings || !c.exchange.pooled())
 	if terms.ByKey = terms.ByKey && keyed && plansLast && (mode != PrepareOn || terms.Proof == 0); terms.ByKey {
 		return PrepareOn, PrepareTerms{ByKey: true, Proof: sharing.Schema, Rule: terms.Rule}
 	}

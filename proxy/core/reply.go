@@ -161,7 +161,10 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 			return false
 		}
 		if internal && e.auto != nil {
-			return c.preparedReadNotice(s, e)
+			if !c.preparedReadNotice(s, e) {
+				return false
+			}
+			internal = false
 		}
 		s.commitUnconfirmed = s.commitUnconfirmed || slot == Primary && !internal && cancelledWait(body)
 		forward := !internal && !s.hidesNotice(body) && (slot == Primary || e != nil)
@@ -195,6 +198,9 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	}
 	if ends {
 		s.pop()
+		if s.pending() > 0 && s.responses[s.head].held {
+			c.exchange.completeBind(s)
+		}
 	}
 	if c.phase == clientGone && s.input == inputCopy && (typ == pgwire.CopyInResponse || typ == pgwire.CopyBothResponse) {
 		c.phase = sessionClosed // the client is gone and will send no COPY data

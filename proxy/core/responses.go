@@ -96,7 +96,7 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		return true, false
 	case pgwire.BindComplete:
 		if e.auto != nil {
-			x.completeBind(slot, e)
+			e.auto.bound = true
 		}
 		return true, false
 	case pgwire.CloseComplete:

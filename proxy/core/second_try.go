@@ -12,8 +12,8 @@ import (
 // client must receive the notice.
 func (c *Core) preparedReadNotice(s *server, e *pendingResponse) (forward bool) {
 	a := e.auto
-	if c.exchange.retire(s, a); a.terms.ByKey {
-		return e.kind == pgwire.Bind && c.exchange.shouldForwardNotice(s.slot)
+	if c.exchange.retire(s, a); a.terms.ByKey || e.kind == pgwire.Bind && e.st != nil {
+		return e.kind == pgwire.Bind
 	}
 	c.runAgain(s, a)
 	return false

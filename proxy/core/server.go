@@ -151,6 +151,8 @@ type pendingResponse struct {
 	kind    byte    // type of the message sent; copyEnd for CopyDone and CopyFail
 	hidden  bool    // the response is not forwarded to the client
 	purpose purpose // why an internal message was sent
+	// held marks the client's Bind of a prepared plain read. The core answers it after the hidden Bind and the guards.
+	held bool
 	// failed is true if the batch that this Query or Sync ends has returned an error.
 	failed        bool
 	replacesFlush bool   // the Sync was sent in place of the client's Flush

@@ -94,6 +94,7 @@ type rareSettings struct {
 	resetParams []pgwire.Parameter
 	// unreported lists the reported parameters that a deferred setting may have changed (deferred_settings.go).
 	unreported []string
+	hasCustom  bool // one of the entries sets a custom setting
 }
 
 var noRareSettings = &rareSettings{}
@@ -147,6 +148,10 @@ const dateStyle = "datestyle"
 const sessionAuthorization = "session_authorization"
 
 func (e *setting) sets(name string) bool { return slices.Contains(e.names, name) }
+
+func (e *setting) setsCustom() bool {
+	return slices.ContainsFunc(e.names, func(name string) bool { return strings.Contains(name, ".") })
+}
 
 // maxSettings limits the total size of the SQL for a session's settings, in bytes. A session that exceeds it
 // is pinned.
@@ -254,7 +259,9 @@ func setAppNameSQL(name string) string {
 // after the entries change.
 func (own *settings) rekey() {
 	var all, deciding []string
+	custom := false
 	for _, e := range own.entries {
+		custom = custom || e.setsCustom()
 		all = append(all, e.sql)
 		if slices.ContainsFunc(e.names, lb.DecidesMeaning) {
 			deciding = append(deciding, e.sql)
@@ -264,7 +271,14 @@ func (own *settings) rekey() {
 	if own.plan != nil {
 		own.plan = nil
 	}
+	if custom != own.hasCustom {
+		own.ensureRare()
+		own.hasCustom = custom
+	}
 }
+
+// hasTenant reports whether the session has set a custom setting, which may name a tenant.
+func (own *settings) hasTenant() bool { return own.hasCustom }
 
 // planKey returns the joined SQL of the settings that may affect how a statement is parsed or planned. These are
 // all but application_name and the custom settings, which a plan does not contain. The result is never modified.
@@ -289,7 +303,7 @@ func (own *settings) tenantKey(v *lb.Verdict) string {
 	}
 	var custom []string
 	for _, e := range own.entries {
-		if slices.ContainsFunc(e.names, func(name string) bool { return strings.Contains(name, ".") }) {
+		if e.setsCustom() {
 			custom = append(custom, e.sql)
 		}
 	}

@@ -2,7 +2,11 @@ package transparency
 
 import (
 	"fmt"
+	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -12,7 +16,7 @@ import (
 // testByKey checks what pgproxy prepares without any rule. TestKeyedReads in test/differential covers schema changes.
 func testByKey(t *testing.T, binary string, c *pgtest.Cluster) {
 	const byWare = "SELECT * FROM wares WHERE id = $1"
-	const schema = `SET ROLE app; CREATE TABLE wares (id int PRIMARY KEY, name text); INSERT INTO wares VALUES (1, 'anvil'), (2, 'balloon');
+	const schema = `SET ROLE app; CREATE TABLE wares (id int PRIMARY KEY, name text, kg real); INSERT INTO wares VALUES (1, 'anvil'), (2, 'balloon');
 		CREATE TABLE growing (id int PRIMARY KEY) WITH (autovacuum_enabled = off); INSERT INTO growing VALUES (1); ANALYZE growing`
 	if err := c.Primary().Exec(t.Context(), pgtest.AppDatabase, schema); err != nil {
 		t.Fatal(err)
@@ -33,6 +37,10 @@ func testByKey(t *testing.T, binary string, c *pgtest.Cluster) {
 		}
 		p.unnamed(read("SELECT * FROM wares WHERE name = $1", "anvil"))
 		p.unnamed(simple("BEGIN"), simple("LOCK wares IN ACCESS SHARE MODE"), read(byWare, "1"), simple("COMMIT"))
+		testReportedQuery(p, "wares", byWare)
+		testFailingValues(p)
+		p.same(simple("SET app.tenant = 1"))
+		p.unnamed(read(byWare, "1"))
 		t.Run("waits", func(t *testing.T) { testWaits(newPair(t, c, p.proxy, p.database), "wares") })
 	})
 	t.Run("transaction mode", func(t *testing.T) {
@@ -49,6 +57,24 @@ func testByKey(t *testing.T, binary string, c *pgtest.Cluster) {
 		p := start(t, "mode: transaction, prepare_by_key: false")
 		p.unnamed(read(byWare, "1"), simple("SELECT name FROM wares WHERE id = 2"))
 	})
+}
+
+// testFailingValues checks the errors that a custom plan raises at Bind, and a generic plan later or never.
+func testFailingValues(p *pair) {
+	const byWeight, negated = "SELECT id FROM wares WHERE id = 999 AND kg = ", "SELECT id FROM wares WHERE id = -$1"
+	typed := func(sql string, typ uint32, value string) batch {
+		return batch{&pgproto3.Parse{Query: sql, ParameterOIDs: []uint32{typ}}, bind(value), &pgproto3.Execute{}, &pgproto3.Sync{}}
+	}
+	for _, b := range [][2]batch{
+		{simple(byWeight + "0.5"), simple(byWeight + "1e400")},
+		{typed(byWeight+"$1", pgtype.NumericOID, "0.5"), typed(byWeight+"$1", pgtype.NumericOID, "1e400")},
+		{typed(negated, pgtype.Int4OID, "-1"), typed(negated, pgtype.Int4OID, "-2147483648")},
+	} {
+		p.repeat(b[0])()
+		if got := p.same(b[1]); !strings.Contains(got, "22003") {
+			p.t.Errorf("the read returned %s, want the error 22003", got)
+		}
+	}
 }
 
 // testGrowingTable checks that a read gives up the sequential scan of a table that has grown since it was analyzed.

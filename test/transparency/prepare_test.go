@@ -43,6 +43,7 @@ func TestPrepare(t *testing.T) {
 		run(t, proxy, "shapes", testShapes)
 		run(t, proxy, "errors", testErrors)
 		run(t, proxy, "waits", func(p *pair) { testWaits(p, "goods") })
+		run(t, proxy, "reported query", func(p *pair) { testReportedQuery(p, "goods", byKey) })
 		run(t, proxy, "settings", testSettings)
 		run(t, proxy, "schema changes", testSchemaChanges)
 		run(t, proxy, "behind a lock", testBehindLock)
@@ -149,6 +150,35 @@ func testWaits(p *pair, table string) {
 		}
 		p.same(execute("1")) // the failed Parse has dropped the unnamed statement
 	}
+}
+
+// testReportedQuery checks that pg_stat_activity shows a prepared read while it waits for its table, and afterwards.
+func testReportedQuery(p *pair, table, sql string) {
+	b := read(sql, "1")
+	p.prepared(b)
+	primary := p.cluster.Primary()
+	locker, observer := dial(p.t, primary.DSN(p.database, pgtest.AppUser)), dial(p.t, primary.DSN(p.database, pgtest.Superuser))
+	p.through.run(simple("SELECT 'previous'"))
+	locker.run(simple("BEGIN; LOCK " + table))
+	err := p.through.send(b)
+	if err == nil {
+		err = primary.AwaitTrue(p.t.Context(), "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)")
+	}
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	observer.run(simple("SELECT set_config('test.waiter', pid::text, false) FROM pg_locks WHERE NOT granted"))
+	check := func(state string) {
+		want := state + ": " + sql
+		const activity = "SELECT state || ': ' || query FROM pg_stat_activity WHERE pid = current_setting('test.waiter')::int"
+		if got := observer.run(simple(activity)); !strings.Contains(got, want) {
+			p.t.Errorf("pg_stat_activity has %s, want %s", got, want)
+		}
+	}
+	check("active")
+	locker.run(simple("COMMIT"))
+	p.through.responses(b)
+	check("idle")
 }
 
 // blockedRead returns the responses to the read b of a locked table, which it cancels if cancel is true.
