@@ -3,7 +3,6 @@ package health
 import (
 	"context"
 	"maps"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -30,14 +29,13 @@ func TestDifferingSettings(t *testing.T) {
 		{"a library that logs", values{"session_preload_libraries": `"$libdir/auto_explain", anon`}, values{"session_preload_libraries": "anon"}, ""},
 		{"another library", values{"session_preload_libraries": "anon"}, values{"session_preload_libraries": ""}, `session_preload_libraries is "anon", but the primary's is ""`},
 	} {
-		dropHarmlessPreloads(c.standby)
+		dropHarmless(c.standby)
 		if got := differingSettings(c.standby, c.primary); got != c.want {
 			t.Errorf("%s: differingSettings = %q, want %q", c.name, got, c.want)
 		}
 	}
-	harmless := regexp.MustCompile(harmlessSettings)
 	for name := range extensionSettings {
-		if harmless.MatchString(name) {
+		if harmlessSettings.MatchString(name) {
 			t.Errorf("harmlessSettings matches %s", name)
 		}
 	}

@@ -258,7 +258,7 @@ func parseServerInfo(r *row) *serverInfo {
 	if settings := r.text(); settings != "" {
 		// A value need not be valid UTF-8. It is then compared with replacement characters.
 		r.fail(json.Unmarshal([]byte(settings), &f.settings))
-		dropHarmlessPreloads(f.settings)
+		dropHarmless(f.settings)
 	}
 	f.clock = r.int()
 	f.waitingCommits = strings.Fields(r.text())

@@ -23,8 +23,9 @@ import (
 
 // harmlessSettings matches the settings that cannot change the result of a read: they concern plans, resources, time
 // limits, logging, monitoring, writes and file paths, or differ by nature. The probe reports default_transaction_isolation
-// separately. The names are listed because pg_settings translates its categories. Go and PostgreSQL both read the expression.
-var harmlessSettings = "^(" + strings.Join(strings.Fields(`
+// separately. The names are listed because pg_settings translates its categories.
+// The server does not get the expression, because compiling it would double the CPU time of a probe with a new login.
+var harmlessSettings = regexp.MustCompile("^(" + strings.Join(strings.Fields(`
 	enable_.* geqo.* jit.* cpu_.* .*_cost .*_collapse_limit .*parallel.* effective_.* constraint_exclusion cursor_tuple_fraction
 	default_statistics_target min_eager_agg_group_size plan_cache_mode recursive_worktable_factor synchronize_seqscans
 	.*work_mem hash_mem_multiplier temp_.* max_stack_depth io_combine_limit .*_io_concurrency backend_flush_after file_copy_method
@@ -35,7 +36,7 @@ var harmlessSettings = "^(" + strings.Join(strings.Fields(`
 	password_.* md5_password_warnings scram_iterations
 	dynamic_library_path extension_control_path extension_destdir output_plugin_libraries
 	application_name transaction_.* default_transaction_.*
-	timescaledb[.](enable|max|debug)_.* hll[.]force_groupagg `+harmlessLibraries+`[.].*`), "|") + ")$"
+	timescaledb[.](enable|max|debug)_.* hll[.]force_groupagg `+harmlessLibraries+`[.].*`), "|") + ")$")
 
 // harmlessLibraries matches the libraries that only log, measure or plan, or check passwords.
 const harmlessLibraries = "(auto_explain|pgaudit|pgauditlogtofile|pg_stat_[a-z]+|pg_qualstats|pg_wait_sampling|pg_store_plans|pg_show_plans|" +
@@ -72,11 +73,11 @@ const (
 		client_min_messages, integer_datetimes, lo_compat_privileges}'::text[]) name WHERE current_setting(name, true) IS NOT NULL) listed`
 )
 
-// settingsSQL is an SQL expression for the compared settings as a JSON object. Listing them costs eight times as much as the
+// settingsSQL is an SQL expression for the settings as a JSON object, including the harmless ones. Listing them costs more than the
 // rest of a probe, so it is NULL if $1 is the current stamp. It avoids the view pg_settings, which some installations revoke.
 var settingsSQL = `CASE WHEN ` + settingsStampSQL + ` <> $1 THEN (SELECT json_object_agg(name, setting) FROM (
 		SELECT name, setting FROM ` + allSettingsSQL + `
-		WHERE (context IN ('user', 'superuser') OR name IN ('server_encoding', 'integer_datetimes')) AND name !~ '` + harmlessSettings + `'
+		WHERE context IN ('user', 'superuser') OR name IN ('server_encoding', 'integer_datetimes')
 		UNION SELECT name, current_setting(name, true) FROM unnest('{` + strings.Join(slices.Sorted(maps.Keys(extensionSettings)), ",") + `}'::text[]) name
 		WHERE current_setting(name, true) <> '') s) END`
 
@@ -119,8 +120,9 @@ func canonical(value string) string {
 	return value
 }
 
-// dropHarmlessPreloads removes libraries such as auto_explain from the lists of libraries that each session loads.
-func dropHarmlessPreloads(settings map[string]string) {
+// dropHarmless removes harmlessSettings, and libraries such as auto_explain from the lists of those that each session loads.
+func dropHarmless(settings map[string]string) {
+	maps.DeleteFunc(settings, func(name, _ string) bool { return harmlessSettings.MatchString(name) })
 	for _, name := range []string{"session_preload_libraries", "local_preload_libraries"} {
 		if list := settings[name]; list != "" {
 			libraries := strings.FieldsFunc(list, func(c rune) bool { return c == ',' || c == ' ' || c == '"' })
