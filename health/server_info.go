@@ -113,9 +113,9 @@ PREPARE replicas AS SELECT r.application_name, host(r.client_addr), r.state, r.s
 `
 
 // prepareFactsSQL returns the first probe statement. wal maps each column that needs a WAL function, or that serves
-// only to compare standbys with their primary.
+// only to compare standbys with their primary. Without the setting, the server would plan the first five probes of each login.
 func prepareFactsSQL(wal func(column string) string) string {
-	return `PREPARE facts(text) AS SELECT
+	return `SET plan_cache_mode = force_generic_plan; PREPARE facts(text) AS SELECT
 	` + wal(`CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END`) + `,
 	` + wal(`CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END`) + `,
 	` + wal(`pg_last_wal_replay_lsn()`) + `,
