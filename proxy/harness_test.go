@@ -88,6 +88,9 @@ func newTest(t *testing.T, cfg Config, c Cluster, deps Deps) *Server {
 	deps.Logger = slog.New(slog.DiscardHandler)
 	deps.Registerer = prometheus.NewRegistry()
 	deps.RequestProbe = func(string) {}
+	if deps.Sampler == nil {
+		deps.Sampler = noSampler{}
+	}
 	if deps.GoesOn == nil {
 		deps.GoesOn = func(context.Context, string, uint64) bool { return false }
 	}

@@ -14,7 +14,7 @@ import (
 // TestSessionsKeepTheirStandby checks that a session keeps its chosen standby even before it could read from
 // it, so that each standby keeps its share of the sessions.
 func TestSessionsKeepTheirStandby(t *testing.T) {
-	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2", "h:3")), Deps{Sampler: noSampler{}})
+	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2", "h:3")), Deps{})
 	standbys := []lb.Candidate{{Name: "h2", Weight: 1}, {Name: "h3", Weight: 3}}
 	s.cluster.Routing.Store(&upstream.Routing{Standbys: standbys, All: standbys, StandbyWeight: 4})
 	now := monotonic.Now()
