@@ -14,6 +14,7 @@ import (
 )
 
 // TestHostDifferences checks which reads a standby gets whose host has other rules for one zone and another dictionary.
+// It then follows the advice of routing.HostDiffers: once the hosts are equal, the standby gets all those reads.
 func TestHostDifferences(t *testing.T) {
 	var differs atomic.Pointer[cluster.HostDifference]
 	l := newLeased(t, 1, func(cfg *Config, s *Server) {
@@ -53,9 +54,9 @@ func TestHostDifferences(t *testing.T) {
 		{hint + "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;" + where, where + " WHERE to_tsvector('english', 'cats') IS NOT NULL", "", false, false},
 		{hint + "BEGIN READ ONLY;" + where + ";SET LOCAL timezone = 'America/Lima'", withTime, "", false, false},
 	}
-	for _, d := range []*cluster.HostDifference{nil, {
+	for _, d := range []*cluster.HostDifference{{
 		Zones: map[string]cluster.HostItem{"america/lima": {Kind: cluster.ItemZone}}, Dictionaries: []cluster.HostItem{{Name: "english.stop"}},
-	}} {
+	}, nil} {
 		differs.Store(d)
 		l.change(func(*cluster.State) {})
 		await.Until(t, "the routing is current", func(context.Context) error {

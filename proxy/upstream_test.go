@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/core"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 )
 
@@ -76,6 +77,23 @@ func (*fixedView) Changed() <-chan struct{}    { return nil }
 func (v *fixedView) Kept(string) time.Duration { return v.lease.Abs() }
 func (*fixedView) Tenure() uint64              { return 0 }
 
+// TestFreshReadNeedsLease checks that no sample counts for a read that arrives after the lease has ended, even before the
+// routing is updated.
+func TestFreshReadNeedsLease(t *testing.T) {
+	state := testState("h:1", "h:2")
+	view := fixedView{&state, time.Hour}
+	s := newTest(t, testConfig(t), &view, Deps{Lease: &view})
+	s.cluster.UpdateRouting()
+	env := newSessionEnv(s.newSession(t.Context(), testClient("u")))
+	if got, want := env.LastWrite(lb.Tables{}), env.Mark()+1; got != want {
+		t.Errorf("with a lease, LastWrite = %d, want %d", got, want)
+	}
+	view.lease = 0
+	if got := env.LastWrite(lb.Tables{}); got != core.InFlight {
+		t.Errorf("without a lease, LastWrite = %d, want InFlight", got)
+	}
+}
+
 // TestReadsFollowThePrimaryAtOnce changes the cluster state or grants a lease, and routes a read before the routing
 // is updated. The read must not go to a primary that is down or paused, and must always see the last write.
 func TestReadsFollowThePrimaryAtOnce(t *testing.T) {
@@ -95,8 +113,8 @@ func TestReadsFollowThePrimaryAtOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg, view := testConfig(t), c.before
-			cfg.Balance.Redirects = []lb.Redirect{{To: "primary"}}
-			s := newTest(t, cfg, &view, Deps{Lease: &view, Sampler: noSampler{}})
+			cfg.Balance.Redirects, cfg.Balance.Consistency = []lb.Redirect{{To: "primary"}}, lb.ConsistencyUser
+			s := newTest(t, cfg, &view, Deps{Lease: &view})
 			s.cluster.Observations = func() map[string]cluster.Observation {
 				return map[string]cluster.Observation{"h2": {Ready: true, Role: cluster.RoleStandby, Timeline: 1}}
 			}

@@ -283,7 +283,8 @@ func TestAllAdviceIsTested(t *testing.T) {
 		}
 	}
 	for reason := range routing.All {
-		tested := slices.ContainsFunc(remedies, func(r remedy) bool { return r.reason == reason })
+		// The servers here share one host, so TestHostDifferences in package proxy follows the advice for HostDiffers.
+		tested := reason == routing.HostDiffers || slices.ContainsFunc(remedies, func(r remedy) bool { return r.reason == reason })
 		if advice := reason.Advice(); advice != "" && !tested && !strings.HasPrefix(advice, "no change") {
 			t.Errorf("no test follows the advice for %s: %s", reason, advice)
 		}
