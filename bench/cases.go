@@ -101,23 +101,11 @@ func stages(o options) []stage {
 		{systems: systems(10, 220, o.loops), cases: []benchCase{
 			{slowPageCase, "tx", sharesConnections, pgbench{args: "-c 200 -f slow-page.sql -M extended", params: "user=trusted"}.run, nil},
 		}},
-		{systems: keepingConnections(systems(defaultSize, 80, o.loops)), cases: scalingCases()},
 		{systems: systems(defaultSize, 80, o.loops), cases: loadCases()},
 		{systems: forCrowds(systems(o.crowdServers, o.crowd+20, o.loops)), cases: crowdCases(o)},
 		manyCPUsStage(defaultSize),
 		instructionsStage(defaultSize),
 	}, overloadStages(o, defaultSize)...)
-}
-
-// scalingCases returns the joins of 60 clients on servers with limited CPU time.
-func scalingCases() []benchCase {
-	// Servers with a limit need time to start the processes of 60 clients.
-	joins := pgbench{args: "-c 60 -f join.sql -M extended", longer: 2 * time.Second}
-	mixed := pgbench{args: "-c 60 -f join.sql@95 -f insert.sql@5 -M extended", longer: 2 * time.Second}
-	return []benchCase{
-		{scalingCase, readsUnit, nil, withStandbyShare(joins.run), []setup{countStatements, limitServers}},
-		{mixedScalingCase, readsUnit, nil, withStandbyShare(mixed.run), []setup{countStatements, limitServers}},
-	}
 }
 
 // overloadStages returns the stages that compare pgproxy with PgBouncer under overload and with TLS.
@@ -164,8 +152,13 @@ func loadCases() []benchCase {
 	add(simpleJoinCase, pgbench{args: "-c 16 -f join.sql -M simple"}, nil)
 	add(pageCase, pgbench{args: "-c 16 -f page.sql -M extended"}, nil)
 	add(simplePageCase, pgbench{args: "-c 16 -f page.sql -M simple"}, nil)
+	// Servers with a limit need time to start the processes of 60 clients.
+	joins := pgbench{args: "-c 60 -f join.sql -M extended", longer: 3 * time.Second}
+	mixed := pgbench{args: "-c 60 -f join.sql@95 -f insert.sql@5 -M extended", longer: 3 * time.Second}
 	series := pgbench{args: "-c 1 -S -M extended"}
 	all = append(all,
+		benchCase{scalingCase, readsUnit, nil, withStandbyShare(joins.run), []setup{countStatements, limitServers}},
+		benchCase{mixedScalingCase, readsUnit, nil, withStandbyShare(mixed.run), []setup{countStatements, limitServers}},
 		benchCase{seriesCase, readsUnit, nil, withStandbyShare(series.run), []setup{countStatements}},
 		benchCase{busySeriesCase, readsUnit, nil, readsDuringWrites{series, 500}.run, []setup{countStatements}},
 		benchCase{

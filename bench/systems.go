@@ -71,7 +71,6 @@ type system struct {
 	Clients int    // maximum number of clients
 
 	Defaults    bool   // true if pgproxy keeps its defaults instead of Size, Loops and Clients
-	KeepsIdle   bool   // see keepingConnections
 	Consistency string // pgproxy's balance.consistency; empty means the default
 
 	Prepare    bool // true if pool.prepare applies to all clients
@@ -130,15 +129,6 @@ func systems(size, clients, loops int) []*system {
 		}
 	}
 	return withOthers
-}
-
-// keepingConnections lets the systems with pgproxy's defaults keep the server connections of 60 clients from one run to the
-// next. A server with a quarter of a CPU would otherwise spend most of each run on logins.
-func keepingConnections(all []*system) []*system {
-	for _, s := range all {
-		s.KeepsIdle = true
-	}
-	return all
 }
 
 // forCrowds puts the systems that keep pgproxy's defaults into transaction mode, because the servers cannot have a

@@ -8,7 +8,7 @@ listen:
   driver: {{.}}
 {{- end}}
 {{- if .Defaults}}
-{{if eq .Mode "transaction"}}pool: {mode: transaction}{{else if .KeepsIdle}}pool: {size: 60}{{end}}
+{{if eq .Mode "transaction"}}pool: {mode: transaction}{{end}}
 {{- else}}
   max_clients: {{.Clients}}
   loops: {{.Loops}}
