@@ -115,7 +115,8 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo, noCon
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	defer close(l.done)
-	pg, raw, err := p.connector.connect(ctx, p.connConfig, p.target.Name, p.cfg.Load().Timeout)
+	// The dial must fail before the probe's own timeout. A silent host would otherwise look like an unanswered login.
+	pg, raw, err := p.connector.connect(ctx, p.connConfig, p.target.Name, p.cfg.Load().Timeout*9/10)
 	if l.err = err; !noConnection {
 		p.noteConnect(dialfault.Of(err), l.began)
 	}
