@@ -22,6 +22,9 @@ const (
 	// cancelGrace is how long a statement may keep running after it was canceled for a timeout. The session
 	// is then ended.
 	cancelGrace = 5 * time.Second
+	// cancelAgain is the time between cancel requests within cancelGrace. PostgreSQL ignores a request that arrives while
+	// the process is still reading the statement, or is between two messages of a pipeline.
+	cancelAgain = time.Second
 	never       = int64(math.MaxInt64)
 )
 
@@ -58,8 +61,9 @@ type sessionTimeouts struct {
 	entry  *LimitConfig // nil if no limits apply to the session
 	ending atomic.Bool  // true while the session is being ended for a timeout
 
+	repeats     uint8 // number of cancel requests after the first
 	cancelled   int64 // start time of the statement that was last canceled; 0 if none
-	cancelledAt int64
+	cancelledAt int64 // time of its first cancel request
 
 	writes       uint64 // the session's counter of writes to the client, at the last check
 	acked        uint64 // bytes that the client had acknowledged at the last check
@@ -81,6 +85,7 @@ type violation struct {
 	limit    limitKey      // empty if no timeout is exceeded
 	timeout  time.Duration // configured value of the limit
 	cancel   bool          // true to cancel the statement, false to end the session
+	again    bool          // true if the statement was canceled before
 	activity activity
 }
 
@@ -120,10 +125,13 @@ func (t *sessionTimeouts) check(a activity, now int64) (v violation, next int64)
 	case t.cancelled != a.since:
 		v.cancel = true
 		return v, now
-	case now-t.cancelledAt < int64(cancelGrace):
-		return violation{}, now // the cancel is still within its grace period; check again soon
+	case now-t.cancelledAt >= int64(cancelGrace):
+		return v, now
+	case now-t.cancelledAt >= int64(t.repeats+1)*int64(cancelAgain):
+		v.cancel, v.again = true, true
+		return v, now
 	}
-	return v, now
+	return violation{}, now // the cancel is still within its grace period; check again soon
 }
 
 // stalled reports whether the client has read none of its pending output for the `stalled` timeout, and
@@ -205,8 +213,10 @@ func (u *Upstream) sweep(l *limits, act func(*clientSession, violation)) time.Du
 		switch {
 		case t.ending.Load():
 			continue // the session is already being ended for another limit
+		case o.violation.again:
+			t.repeats++
 		case o.violation.cancel:
-			t.cancelled, t.cancelledAt = o.violation.activity.since, now
+			t.cancelled, t.cancelledAt, t.repeats = o.violation.activity.since, now, 0
 		default:
 			t.ending.Store(true)
 		}
@@ -235,6 +245,9 @@ func (u *Upstream) handleViolation(ctx context.Context, s *clientSession, v viol
 			}
 			return why
 		})
+	}
+	if v.again {
+		return // The first request has been counted and logged.
 	}
 	if !did {
 		// The session moved on before the timeout could be enforced, so later sweeps must check it again.

@@ -132,6 +132,11 @@ func testQueryLimit(t *testing.T, l *limited) {
 	_, err := conn.Exec(t.Context(), "SELECT 1")
 	wantCode(t, err, "25P02")
 	exec(t, conn, "ROLLBACK")
+	// The block stands for a server that loses the first cancel request.
+	lift := l.limit(LimitConfig{User: "query", Query: 10 * shortLimit})
+	_, err = conn.Exec(t.Context(), "DO $$ BEGIN PERFORM pg_sleep(600); EXCEPTION WHEN query_canceled THEN PERFORM pg_sleep(600); END $$")
+	lift()
+	wantCancelled(t, err)
 	// The timeout applies to each batch of a pipeline separately.
 	locks := connect(t, l.pg.Primary().DSN(pgtest.AppDatabase, pgtest.Superuser))
 	exec(t, locks, "SELECT pg_advisory_lock(1), pg_advisory_lock(2)")
