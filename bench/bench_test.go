@@ -407,7 +407,7 @@ func TestCPULimitInBothCgroupVersions(t *testing.T) {
 		mount := t.TempDir()
 		controller := findCPUController(mount, c.own)
 		dir := filepath.Join(controller.root, "server")
-		if err := errors.Join(os.MkdirAll(dir, 0o755), controller.limit(dir)); err != nil {
+		if err := errors.Join(os.MkdirAll(dir, 0o755), controller.limit(dir, true)); err != nil {
 			t.Fatal(err)
 		}
 		if got, err := os.ReadFile(filepath.Join(mount, c.file)); string(got) != c.want || controller.home != filepath.Join(mount, c.home) {

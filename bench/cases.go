@@ -152,7 +152,7 @@ func loadCases() []benchCase {
 	add(simpleJoinCase, pgbench{args: "-c 16 -f join.sql -M simple"}, nil)
 	add(pageCase, pgbench{args: "-c 16 -f page.sql -M extended"}, nil)
 	add(simplePageCase, pgbench{args: "-c 16 -f page.sql -M simple"}, nil)
-	// Servers with a limit need time to start the processes of 60 clients.
+	// These runs also need time for 60 logins, and for unlimitedStart.
 	joins := pgbench{args: "-c 60 -f join.sql -M extended", longer: 3 * time.Second}
 	mixed := pgbench{args: "-c 60 -f join.sql@95 -f insert.sql@5 -M extended", longer: 3 * time.Second}
 	series := pgbench{args: "-c 1 -S -M extended"}
@@ -166,7 +166,7 @@ func loadCases() []benchCase {
 			withStandbyShare(pgbench{args: "-c 16 -f transaction.sql -M extended"}.run),
 			[]setup{countStatements},
 		})
-	tenants := withStandbyShare(pgbench{args: "-c 16 -f row-security.sql -M extended", checksRows: true}.run)
+	tenants := withStandbyShare(pgbench{args: "-c 16 -f row-security.sql -M extended", longer: unlimitedStart, checksRows: true}.run)
 	all = append(all,
 		benchCase{tenantCase, readsUnit, nil, tenants, []setup{addTenants, countStatements}},
 		benchCase{tenantScalingCase, readsUnit, nil, tenants, []setup{addTenants, countStatements, limitServers}})

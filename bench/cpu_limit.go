@@ -46,27 +46,38 @@ func findCPUController(mount string, own []procfs.Cgroup) (c cpuController) {
 	return c
 }
 
-// limit sets the quota of the cgroup in dir.
-func (c cpuController) limit(dir string) error {
+// limit sets the quota of the cgroup in dir, or removes it.
+func (c cpuController) limit(dir string, on bool) error {
+	quota := cpuQuota
+	if !on {
+		quota = map[bool]string{false: "-1", true: "max"}[c.v2]
+	}
 	if !c.v2 {
-		return errors.Join(control(dir, "cpu.cfs_period_us", cpuPeriod), control(dir, "cpu.cfs_quota_us", cpuQuota))
+		return errors.Join(control(dir, "cpu.cfs_period_us", cpuPeriod), control(dir, "cpu.cfs_quota_us", quota))
 	}
 	if err := control(c.root, "cgroup.subtree_control", "+cpu"); err != nil {
 		return err
 	}
-	return control(dir, "cpu.max", cpuQuota+" "+cpuPeriod)
+	return control(dir, "cpu.max", quota+" "+cpuPeriod)
 }
 
 func control(dir, file, value string) error {
 	return os.WriteFile(filepath.Join(dir, file), []byte(value), 0o644)
 }
 
-// limitServers is a setup that gives each server the same fixed share of a CPU, as if it had a small host of its
-// own.
+// limitServers is a setup that lets a run give each server the same fixed share of a CPU, as if it had a small host of its
+// own. See testbed.limitCPUs.
 func limitServers(_ context.Context, b *testbed) (undo func() error, err error) {
 	var c cpuController
 	var made []string
+	b.limitCPUs = func(on bool) (err error) {
+		for _, dir := range made {
+			err = errors.Join(err, c.limit(dir, on))
+		}
+		return err
+	}
 	undo = func() (err error) {
+		b.limitCPUs = nil
 		for _, dir := range made {
 			err = errors.Join(err, c.remove(dir))
 		}
@@ -94,7 +105,7 @@ func limitServers(_ context.Context, b *testbed) (undo func() error, err error) 
 			return undo, fmt.Errorf("create a cgroup: %w", err)
 		}
 		made = append(made, dir)
-		if err := errors.Join(c.limit(dir), moveServer(dir, postmaster.PID)); err != nil {
+		if err := errors.Join(c.limit(dir, false), moveServer(dir, postmaster.PID)); err != nil {
 			return undo, fmt.Errorf("limit the CPU time of a server: %w", err)
 		}
 	}

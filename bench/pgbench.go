@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/sleep"
 )
 
 // pgbench describes a pgbench workload.
@@ -22,6 +24,7 @@ type pgbench struct {
 	longer       time.Duration // time that a run lasts in addition to -duration
 	params       string        // additional connection parameters
 	checksRows   bool          // true if the script fails for a wrong row, which must be reported during the warm-up too
+	onlyWindow   bool          // true if the throughput counts only the time between the readings of the CPU clocks
 }
 
 // errConnecting means that a run is invalid because the clients spent most of it connecting.
@@ -104,7 +107,16 @@ func (l pgbench) once(ctx context.Context, b *testbed, s *system, duration time.
 	cmd := b.pgbench(ctx, s, "-j 2 --log "+length+" "+l.args, l.params)
 	var stdout, stderr strings.Builder
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	before, after, err := watch(cmd, end, s.usage)
+	var limited error
+	before, after, err := watch(cmd, end, s.usage, func() {
+		if b.limitCPUs != nil && l.transactions == 0 {
+			sleep.For(ctx, unlimitedStart)
+			limited = b.limitCPUs(true)
+		}
+	})
+	if b.limitCPUs != nil {
+		err = errors.Join(err, limited, b.limitCPUs(false))
+	}
 	if i := strings.Index(stderr.String(), "ERROR"); i >= 0 { // pgbench continues after some errors.
 		return m, fmt.Errorf("run pgbench: %s", firstLine(stderr.String()[i:]))
 	}
@@ -114,13 +126,18 @@ func (l pgbench) once(ctx context.Context, b *testbed, s *system, duration time.
 	if err != nil {
 		return m, fmt.Errorf("run pgbench: %w: %s", err, firstLine(stderr.String()))
 	}
+	l.onlyWindow = b.limitCPUs != nil
 	return l.read(stdout.String(), logged(s.Dir), duration, before, after)
 }
 
+// unlimitedStart is how long the clients work before the servers' CPU time is limited. A quarter of a CPU would otherwise spend
+// most of a run on starting server processes.
+const unlimitedStart = time.Second
+
 // watch runs pgbench and reads the CPU clocks twice. The first reading is taken when pgbench has logged its
 // first transactions, which excludes the cost of connecting. If no log appears in time, a reading from before
-// the start is used. The second reading is taken at end, or when pgbench exits.
-func watch(cmd *exec.Cmd, end time.Time, read func() usage) (before, after usage, err error) {
+// the start is used. begin runs before the first reading. The second reading is taken at end, or when pgbench exits.
+func watch(cmd *exec.Cmd, end time.Time, read func() usage, begin func()) (before, after usage, err error) {
 	before = read()
 	if err := cmd.Start(); err != nil {
 		return before, after, err
@@ -130,8 +147,8 @@ func watch(cmd *exec.Cmd, end time.Time, read func() usage) (before, after usage
 		err = cmd.Wait()
 		close(ended)
 	}()
-	// sleep waits for at most d and reports whether pgbench is still running.
-	sleep := func(d time.Duration) bool {
+	// wait waits for at most d and reports whether pgbench is still running.
+	wait := func(d time.Duration) bool {
 		select {
 		case <-ended:
 			return false
@@ -139,13 +156,14 @@ func watch(cmd *exec.Cmd, end time.Time, read func() usage) (before, after usage
 			return true
 		}
 	}
-	for time.Now().Before(end) && sleep(10*time.Millisecond) {
+	for time.Now().Before(end) && wait(10*time.Millisecond) {
 		if slices.ContainsFunc(logs(cmd.Dir), hasContent) {
+			begin()
 			before = read()
 			break
 		}
 	}
-	sleep(time.Until(end))
+	wait(time.Until(end))
 	after = read()
 	<-ended
 	return before, after, err
@@ -175,6 +193,9 @@ func (l pgbench) read(out, log string, duration time.Duration, before, after usa
 	at := func(q float64) float64 { return times[int(q*float64(len(times)-1))] }
 	m.P50, m.P99, m.P999 = at(0.50), at(0.99), at(0.999)
 	m.Throughput = number(out, `tps = ([0-9.]+) `)
+	if l.onlyWindow {
+		m.Throughput = float64(within) / after.at.Sub(before.at).Seconds()
+	}
 	m.Connect = number(out, `average connection time = ([0-9.]+) ms`)
 	m.spent(before, after, float64(within))
 	return m, nil

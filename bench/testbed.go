@@ -24,6 +24,8 @@ type testbed struct {
 	*pgtest.Cluster
 	hugePages bool   // true if shared_buffers uses huge pages
 	verifier  string // SCRAM verifier of the application role
+	// limitCPUs turns the servers' limits on or off. It is nil unless the case has the setup limitServers.
+	limitCPUs func(on bool) error
 }
 
 func (b *testbed) startServers(ctx context.Context) (err error) {
