@@ -3,6 +3,7 @@ package lb
 import (
 	"bytes"
 	"math"
+	"slices"
 	"strconv"
 )
 
@@ -166,7 +167,10 @@ func (c *Constants) endsColumn(i int) bool {
 
 // numberType returns the type that PostgreSQL gives a decimal number with an optional sign (make_const).
 func numberType(text []byte) uint32 {
-	const maxInt8Digits = 19
+	const safeInt4Digits, maxInt8Digits = 9, 19
+	if len(text) <= safeInt4Digits && allDigits(text) {
+		return oidInt4
+	}
 	digits := bytes.TrimLeft(text, "-0")
 	if len(digits) > maxInt8Digits || bytes.ContainsAny(digits, ".eE") {
 		return oidNumeric
@@ -178,6 +182,10 @@ func numberType(text []byte) uint32 {
 		return oidInt8
 	}
 	return oidInt4
+}
+
+func allDigits(text []byte) bool {
+	return !slices.ContainsFunc(text, func(c byte) bool { return class[c]&classDigit == 0 })
 }
 
 // kind returns the kind of the piece at index i, or pieceEnd if there is none.

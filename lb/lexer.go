@@ -1,6 +1,9 @@
 package lb
 
-import "bytes"
+import (
+	"bytes"
+	"slices"
+)
 
 // A fingerprint is the token sequence of a query string under PostgreSQL's lexical rules (scan.l). It omits
 // everything that must not affect the verdict: white space, comments, the values of literals and the length
@@ -192,12 +195,22 @@ func (l *lexer) word(i int) int {
 			}
 		}
 	}
-	start := len(l.out)
-	out := append(l.out, tagWord)
-	for ; i < len(s) && class[s[i]]&classIdentCont != 0; i++ {
-		out = append(out, fold[s[i]])
+	name := s[i:]
+	for n, c := range name {
+		if class[c]&classIdentCont == 0 {
+			name = name[:n]
+			break
+		}
 	}
-	l.out = out
+	// Growing the buffer once keeps the loop's variables in registers, which halves its instructions.
+	start := len(l.out)
+	out := slices.Grow(l.out, 1+len(name))[:start+1+len(name)]
+	out[start] = tagWord
+	folded := out[start+1:][:len(name)]
+	for n, c := range name {
+		folded[n] = fold[c]
+	}
+	l.out, i = out, i+len(name)
 	switch n := len(out) - start; {
 	case n == 3 && out[start+1] == 'd' && out[start+2] == 'o':
 		l.verbatim = l.verbatim || start == 0 || out[start-1] == ';'

@@ -133,7 +133,7 @@ func (l *lexer) piece(i int, previous pieceKind) (kind pieceKind, end int, ok bo
 	case class[c]&classDigit != 0, c == '.' && i+1 < len(s) && class[s[i+1]]&classDigit != 0:
 		end = l.number(i)
 		// Servers before version 16 split a number such as 0x1F or 1_000.
-		return pieceNumber, end, !bytes.ContainsAny(s[i:end], "_xXoObB") && (end == len(s) || class[s[end]]&classIdentCont == 0)
+		return pieceNumber, end, (allDigits(s[i:end]) || !bytes.ContainsAny(s[i:end], "_xXoObB")) && (end == len(s) || class[s[end]]&classIdentCont == 0)
 	case c == '$':
 		return pieceOther, l.dollar(i), i+1 < len(s) && class[s[i+1]]&classDigit == 0
 	case class[c]&classSelf == 0:

@@ -250,7 +250,7 @@ func (c *Core) describedAuto(s *server, e *pendingResponse, body []byte) (again 
 	if e.name == a.name {
 		a.described = description{types: string(s.types), result: resultOf(body)}
 		if a.result != 0 && a.described.result != a.result {
-			s.pop()
+			s.dropNext()
 			c.runAgain(s, a)
 			return true
 		}

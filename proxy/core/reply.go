@@ -50,7 +50,10 @@ func (c *Core) Server(slot Slot, b []byte) int {
 		if typ == pgwire.ErrorResponse && unread.set && (isFatal(body) || s.mayHide(body)) {
 			c.exchange.withdrawRows(unread)
 		}
-		before := c.exchange.beforeRows()
+		var before unsentRows
+		if typ == pgwire.DataRow {
+			before = c.exchange.beforeRows()
+		}
 		forward := c.handleReply(slot, typ, body)
 		if !s.attached() {
 			break
@@ -197,7 +200,7 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 		c.replayOnPrimary()
 	}
 	if ends {
-		s.pop()
+		s.dropNext()
 		if s.pending() > 0 && s.responses[s.head].held {
 			c.exchange.completeBind(s)
 		}

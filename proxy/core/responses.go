@@ -370,7 +370,7 @@ func (x *exchange) skipToSync(slot Slot) {
 		x.statements.cancel(s.responses[i].changeSeq)
 	}
 	for range end - first {
-		s.pop()
+		s.dropNext()
 	}
 	s.redoVersions()
 	if next := s.next(); next != nil {

@@ -282,7 +282,7 @@ func (s *server) push(e pendingResponse) {
 // next returns the oldest pending response, or nil if there is none.
 func (s *server) next() *pendingResponse {
 	for s.head < len(s.responses) && s.responses[s.head].kind == copyEnd {
-		s.pop()
+		s.dropNext()
 	}
 	if s.head == len(s.responses) {
 		return nil
@@ -290,9 +290,23 @@ func (s *server) next() *pendingResponse {
 	return &s.responses[s.head]
 }
 
+// pop removes and returns the oldest pending response.
 func (s *server) pop() pendingResponse {
 	e := s.responses[s.head]
-	s.responses[s.head] = pendingResponse{}
+	s.dropNext()
+	return e
+}
+
+// dropNext is pop without the copy.
+func (s *server) dropNext() {
+	e := &s.responses[s.head]
+	if !e.hidden && e.kind != copyEnd {
+		s.clientPending--
+	}
+	if e.awaited {
+		s.describing--
+	}
+	*e = pendingResponse{}
 	s.head++
 	switch {
 	case s.head == len(s.responses):
@@ -302,16 +316,9 @@ func (s *server) pop() pendingResponse {
 		clear(s.responses[n:])
 		s.responses, s.head = s.responses[:n], 0
 	}
-	if !e.hidden && e.kind != copyEnd {
-		s.clientPending--
-	}
-	if e.awaited {
-		s.describing--
-	}
 	if s.full && s.pending() <= maxInFlight/2 {
 		s.full = false
 	}
-	return e
 }
 
 // hideResponses hides all pending responses from the client.
@@ -349,7 +356,7 @@ func (s *server) dropToSync() {
 	}
 	s.undoVersions()
 	for e := s.next(); e != nil && e.kind != pgwire.Sync; e = s.next() {
-		s.pop()
+		s.dropNext()
 	}
 	if s.pending() == 0 { // the server skips everything, even a Query, until it receives a Sync
 		s.input = inputSkipped
