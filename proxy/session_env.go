@@ -356,10 +356,12 @@ func (s *clientSession) checkVisibility(question core.ShownQuestion) {
 	}
 	s.mu.visibilityRequest = question.Number
 	asked := monotonic.Now()
-	s.cluster.Visibility.Submit(question.Standby, consistency.VisibilityRequest{Since: s.env.lastStandbyResponse, Done: func(shows bool) {
+	since, passedCommit := s.env.lastStandbyResponse, s.env.fresh != nil && s.env.fresh.passedCommit
+	s.cluster.Visibility.Submit(question.Standby, consistency.VisibilityRequest{Since: since, CountsOwn: passedCommit, Done: func(shows bool) {
 		s.callCore(func(machine *core.Core) {
 			if f, now := s.env.fresh, monotonic.Now(); f != nil {
 				f.primaryBehind = !shows
+				f.passedCommit = f.passedCommit && (!shows || s.env.lastStandbyResponse != since)
 				f.series.Waited(now, time.Duration(now-asked))
 			}
 			machine.ShownChecked(question.Number, shows)

@@ -22,6 +22,8 @@ type freshReads struct {
 	mayLeave           bool          // true if the read goes to the primary as soon as the standby is late
 	// primaryBehind is true if the last visibility check has failed, so that the primary may be unable to take the read.
 	primaryBehind bool
+	// passedCommit is true if a read since the last successful visibility check has ignored a commit in progress.
+	passedCommit bool
 
 	batchTime time.Duration // moving average of the time that the session's batches take
 	series    consistency.Series
@@ -42,7 +44,8 @@ func (e *sessionEnv) ReadsAllWrites() bool {
 
 // lastPossibleWrite is LastWrite for balance.consistency "cluster". Any commit may have completed just now, so
 // it returns the next round. While this member has no lease, another primary may be accepting writes that cannot
-// be sampled, so no standby qualifies.
+// be sampled, so no standby qualifies. Nor does one during a commit to the tables, unless they are written so steadily
+// that no standby would ever get their reads.
 func (e *sessionEnv) lastPossibleWrite(tables lb.Tables) (round uint64) {
 	switch {
 	case !e.cluster.LeasedNow():
@@ -50,7 +53,17 @@ func (e *sessionEnv) lastPossibleWrite(tables lb.Tables) (round uint64) {
 	case tables.Known && len(tables.Buckets) == 0 && !tables.Schema: // no commit can change the result of SELECT 1
 		return 0
 	}
-	return max(e.Mark()+1, e.database.LastWriteTo(tables))
+	if round = e.database.LastWriteTo(tables); round == core.InFlight && e.database.WrittenSteadily(tables, e.time()) {
+		round, e.ensureFresh().passedCommit = 0, true
+	}
+	return max(e.Mark()+1, round)
+}
+
+func (e *sessionEnv) ensureFresh() *freshReads {
+	if e.fresh == nil {
+		e.fresh = new(freshReads)
+	}
+	return e.fresh
 }
 
 // RequestSample implements core.Env.
@@ -59,10 +72,7 @@ func (e *sessionEnv) RequestSample(standby string, round uint64) {
 		e.cluster.Sampler.Request()
 		return
 	}
-	if e.fresh == nil {
-		e.fresh = new(freshReads)
-	}
-	e.fresh.requested = replayGoal{standby, round}
+	e.ensureFresh().requested = replayGoal{standby, round}
 	e.cluster.Sampler.Hurry(standby, round)
 }
 

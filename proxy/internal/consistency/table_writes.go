@@ -1,11 +1,14 @@
 package consistency
 
 import (
+	"math"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/core"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 )
 
 // WriteTracker records when any session of this member last wrote to each table. A read on a standby then has
@@ -129,7 +132,7 @@ func (w *WriteTracker) Last(at *TableWrites, database string, tables lb.Tables) 
 			// A write is noted before it stops counting as in flight. Read in the opposite order, so that a write
 			// that ends in between is not missed.
 			round := uint64(core.InFlight)
-			if !at.inFlight.Load().has(tables) && !w.shared.inFlight.Load().has(tables) {
+			if !at.inFlight.Load().has(tables, never) && !w.shared.inFlight.Load().has(tables, never) {
 				round = max(at.last(tables), w.shared.last(tables))
 			}
 			if !at.evicted.Load() {
@@ -138,6 +141,15 @@ func (w *WriteTracker) Last(at *TableWrites, database string, tables lb.Tables) 
 		}
 		at = w.get(database)
 	}
+}
+
+// steadyGap is the longest time between two completed writes to a table that counts as written steadily.
+const steadyGap = 100 * time.Millisecond
+
+// Steady reports whether each of the tables that has a commit in progress is written steadily. Such a table may never be
+// without one, but its commits are not stuck. at is the entry that Last has returned.
+func (w *WriteTracker) Steady(at *TableWrites, tables lb.Tables, now int64) bool {
+	return !at.inFlight.Load().has(tables, now-int64(steadyGap)) && !w.shared.inFlight.Load().has(tables, never)
 }
 
 func (t *TableWrites) last(tables lb.Tables) uint64 {
@@ -179,33 +191,48 @@ func (t *TableWrites) lastSeen(tables lb.Tables) uint64 {
 
 // inFlight counts the commits in progress for each table of a database.
 type inFlight struct {
-	any, unknown atomic.Int32
-	tables       [lb.TableBuckets]atomic.Int32
+	any, unknown commitCount
+	tables       [lb.TableBuckets]commitCount
 }
 
-func (f *inFlight) add(sets []lb.Tables, n int32) {
-	f.any.Add(n)
+type commitCount struct {
+	running atomic.Int32
+	ended   atomic.Int64 // monotonic time at which the last one ended; 0 if none has
+}
+
+// never is later than any monotonic time.
+const never = math.MaxInt64
+
+// stays reports whether a commit is in progress, and none has ended since the given time.
+func (c *commitCount) stays(since int64) bool {
+	return c.running.Load() > 0 && c.ended.Load() < max(since, 1)
+}
+
+// each calls do for the counts that a commit to the tables affects.
+func (f *inFlight) each(sets []lb.Tables, do func(*commitCount)) {
+	do(&f.any)
 	for _, set := range sets {
 		if !set.Known {
-			f.unknown.Add(n)
+			do(&f.unknown)
 		}
 		for _, i := range set.Buckets {
-			f.tables[i%lb.TableBuckets].Add(n)
+			do(&f.tables[i%lb.TableBuckets])
 		}
 	}
 }
 
-// has reports whether a commit in progress may affect a read of tables.
-func (f *inFlight) has(tables lb.Tables) bool {
-	if f == nil || f.any.Load() == 0 {
+// has reports whether a commit in progress may affect a read of tables. It ignores a table to which another commit has
+// ended since the given time.
+func (f *inFlight) has(tables lb.Tables, since int64) bool {
+	if f == nil || f.any.running.Load() == 0 {
 		return false
 	}
 	if !tables.Known {
-		return true
+		return f.any.stays(since)
 	}
-	found := (len(tables.Buckets) > 0 || tables.Schema) && f.unknown.Load() > 0
+	found := (len(tables.Buckets) > 0 || tables.Schema) && f.unknown.stays(since)
 	for _, i := range tables.Buckets {
-		found = found || f.tables[i%lb.TableBuckets].Load() > 0
+		found = found || f.tables[i%lb.TableBuckets].stays(since)
 	}
 	return found
 }
@@ -224,8 +251,10 @@ func (c *Commit) Begin(t *TableWrites, tables []lb.Tables, pid uint32) {
 		t.inFlight.CompareAndSwap(nil, new(inFlight))
 		at = t.inFlight.Load()
 	}
-	at.add(tables, 1)
-	c.End()
+	at.each(tables, func(n *commitCount) { n.running.Add(1) })
+	if c.at != nil {
+		c.at.each(c.tables, func(n *commitCount) { n.running.Add(-1) })
+	}
 	c.at, c.tables = at, append(c.tables[:0], tables...)
 	c.pid.Store(pid)
 }
@@ -233,7 +262,11 @@ func (c *Commit) Begin(t *TableWrites, tables []lb.Tables, pid uint32) {
 // End records that the session has no commit in progress.
 func (c *Commit) End() {
 	if c.at != nil {
-		c.at.add(c.tables, -1)
+		now := monotonic.Now()
+		c.at.each(c.tables, func(n *commitCount) {
+			n.ended.Store(now)
+			n.running.Add(-1)
+		})
 		c.at = nil
 		c.pid.Store(0)
 	}

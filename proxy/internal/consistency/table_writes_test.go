@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/core"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 )
 
 // countedRounds provides the round numbers of a sampler.
@@ -152,6 +153,30 @@ func TestCommitsUnderWay(t *testing.T) {
 	want(lb.Tables{}, false)
 	if a.pid.Load() != 0 || b.pid.Load() != 0 {
 		t.Error("a process commits for nobody")
+	}
+}
+
+// TestSteady checks that a table counts as written steadily only while its own commits keep ending.
+func TestSteady(t *testing.T) {
+	w := NewWriteTracker(new(countedRounds).Mark)
+	at, to := w.get("d"), []lb.Tables{tables(1)}
+	var stuck, quick Commit
+	stuck.Begin(at, []lb.Tables{tables(1, 2)}, 100)
+	quick.Begin(at, to, 101)
+	quick.Begin(at, to, 101)
+	before := monotonic.Now()
+	if w.Steady(at, tables(1), before) {
+		t.Error("a table is steady before any commit has ended")
+	}
+	quick.End()
+	if !w.Steady(at, tables(1), before) {
+		t.Error("a table is not steady right after a commit")
+	}
+	if w.Steady(at, tables(1, 2), before) {
+		t.Error("another table's commit makes a table steady")
+	}
+	if w.Steady(at, tables(1), monotonic.Now()+int64(steadyGap)+1) {
+		t.Error("a table stays steady although no commit ends")
 	}
 }
 

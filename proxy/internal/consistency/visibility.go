@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"strconv"
 	"strings"
 	"sync"
@@ -29,7 +28,7 @@ import (
 //
 //  1. With synchronous replication, no standby serves a read of a table while a commit to that table is in
 //     progress through this member. This applies to every standby, synchronous or not, because the commit may
-//     be waiting for a different one.
+//     be waiting for a different one. With balance.consistency "cluster", a table that is written steadily is exempt.
 //  2. The health checks detect waiting commits from other sources. No standby gets reads until those commits
 //     have finished, because any standby may have replayed them.
 //
@@ -42,7 +41,7 @@ import (
 //     snapshot can be a problem. Usually there are none, and the round ends.
 //  5. Otherwise the standby returns which of those transactions have committed there.
 //  6. The primary returns, for each of those that is still invisible there, how long ago its last statement
-//     started. Commits that rule 1 has hidden are ignored. So are commits that started after the standby last
+//     started. Commits that rule 1 has hidden from the session are ignored. So are commits that started after the standby last
 //     responded to the session.
 //
 // The primary's snapshot is complete: a transaction that is not running in it has ended and is visible.
@@ -69,7 +68,9 @@ type VisibilityChecker struct {
 // VisibilityRequest is one session's request for a visibility check against a standby.
 type VisibilityRequest struct {
 	Since int64 // monotonic time of the standby's last response to the session
-	Done  func(shows bool)
+	// CountsOwn is true if the session may have seen a commit through this member, in spite of rule 1.
+	CountsOwn bool
+	Done      func(shows bool)
 }
 
 const (
@@ -80,11 +81,12 @@ const (
 	committedXIDsQuery = "SELECT x FROM pg_catalog.unnest('{%s}'::pg_catalog.xid8[]) x WHERE pg_catalog.pg_xact_status(x) = 'committed'"
 	// commitAgeQuery returns, in microseconds, how long each of the given commits has been in progress on the
 	// primary without becoming visible (step 6 of VisibilityChecker). A commit with an unknown start time
-	// counts as very old.
-	commitAgeQuery = "SELECT coalesce((extract(epoch FROM pg_catalog.clock_timestamp() - a.query_start) * 1000000)::pg_catalog.int8, 1000000000000000)" +
-		" FROM pg_catalog.unnest('{%s}'::pg_catalog.xid8[]) x LEFT JOIN pg_catalog.pg_locks l ON l.locktype = 'transactionid'" +
+	// counts as very old. The word "own" follows for a commit by one of the given processes.
+	commitAgeQuery = "SELECT pg_catalog.concat_ws(' ', coalesce((extract(epoch FROM pg_catalog.clock_timestamp() - a.query_start) * 1000000)::pg_catalog.int8," +
+		" 1000000000000000), CASE WHEN l.pid = ANY ('{%[2]s}') THEN 'own' END)" +
+		" FROM pg_catalog.unnest('{%[1]s}'::pg_catalog.xid8[]) x LEFT JOIN pg_catalog.pg_locks l ON l.locktype = 'transactionid'" +
 		" AND l.mode = 'ExclusiveLock' AND l.granted AND l.transactionid = pg_catalog.xid(x) LEFT JOIN pg_catalog.pg_stat_activity a USING (pid)" +
-		" WHERE NOT pg_catalog.pg_visible_in_snapshot(x, pg_catalog.pg_current_snapshot()) AND NOT coalesce(l.pid = ANY ('{%s}'), false)"
+		" WHERE NOT pg_catalog.pg_visible_in_snapshot(x, pg_catalog.pg_current_snapshot())"
 	// maxCheckedXIDs limits the number of transaction IDs that one visibility check examines. If more lie
 	// between the two servers' snapshots, the servers are assumed not to be a primary and its standby, and
 	// the check passes.
@@ -130,22 +132,27 @@ func (r *VisibilityChecker) run(standby string) {
 			return
 		}
 		r.mu.Unlock()
-		invisibleSince, err := r.round(standby)
+		oldest, err := r.round(standby)
 		for _, q := range pending {
+			invisibleSince := oldest.ofOthers
+			if q.CountsOwn {
+				invisibleSince = oldest.ofAll
+			}
 			q.Done(err == nil && q.Since+int64(visibilityMargin) < invisibleSince)
 		}
 	}
 }
 
-// allVisible is the result of a visibility check that found no commit to be visible only on the standby. It
-// takes the place of such a commit's start time, and is later than any real time.
-const allVisible = math.MaxInt64
+// oldestCommits holds the monotonic start time of the oldest commit that is visible on the standby but not on the primary.
+// ofOthers ignores the commits by the processes that committingPIDs lists.
+type oldestCommits struct{ ofAll, ofOthers int64 }
 
-// round queries the standby and the primary. It returns the monotonic start time of the oldest commit that is
-// visible on the standby but not on the primary. Commits by the processes that r.committingPIDs lists are
-// ignored. It returns allVisible if there is no such commit, if the standby is down or unreachable, or if
+// allVisible is the result of a visibility check that found no such commit.
+var allVisible = oldestCommits{never, never}
+
+// round queries the standby and the primary. It also returns allVisible if the standby is down or unreachable, or if
 // more than maxCheckedXIDs transactions would have to be examined.
-func (r *VisibilityChecker) round(standby string) (invisibleSince int64, err error) {
+func (r *VisibilityChecker) round(standby string) (oldest oldestCommits, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), visibilityRoundTimeout)
 	defer cancel()
 	state := r.state()
@@ -154,7 +161,7 @@ func (r *VisibilityChecker) round(standby string) (invisibleSince int64, err err
 	case s == nil:
 		return allVisible, nil
 	case p == nil:
-		return 0, pool.ErrRetryable
+		return oldest, pool.ErrRetryable
 	}
 	var snapshot []string
 	var primaryErr error
@@ -166,7 +173,7 @@ func (r *VisibilityChecker) round(standby string) (invisibleSince int64, err err
 	case isUnreachable(err):
 		return allVisible, nil
 	case err != nil || primaryErr != nil:
-		return 0, errors.Join(err, primaryErr)
+		return oldest, errors.Join(err, primaryErr)
 	}
 	xids, err := runningBelow(snapshot, xmax)
 	if err != nil || len(xids) == 0 || len(xids) > maxCheckedXIDs {
@@ -176,7 +183,7 @@ func (r *VisibilityChecker) round(standby string) (invisibleSince int64, err err
 	if isUnreachable(err) || err == nil && len(committed) == 0 {
 		return allVisible, nil
 	} else if err != nil {
-		return 0, err
+		return oldest, err
 	}
 	var own []string
 	for _, pid := range r.committingPIDs() {
@@ -185,17 +192,21 @@ func (r *VisibilityChecker) round(standby string) (invisibleSince int64, err err
 	now := monotonic.Now()
 	ending, err := r.query(ctx, *p, fmt.Sprintf(commitAgeQuery, strings.Join(committed, ","), strings.Join(own, ",")))
 	if err != nil {
-		return 0, err
+		return oldest, err
 	}
-	invisibleSince = allVisible
-	for _, text := range ending {
+	oldest = allVisible
+	for _, row := range ending {
+		text, _, isOwn := strings.Cut(row, " ")
 		micros, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
-			return 0, fmt.Errorf("parse the age of a commit in progress: %w", err)
+			return oldest, fmt.Errorf("parse the age of a commit in progress: %w", err)
 		}
-		invisibleSince = min(invisibleSince, now-micros*int64(time.Microsecond))
+		began := now - micros*int64(time.Microsecond)
+		if oldest.ofAll = min(oldest.ofAll, began); !isOwn {
+			oldest.ofOthers = min(oldest.ofOthers, began)
+		}
 	}
-	return invisibleSince, nil
+	return oldest, nil
 }
 
 // isUnreachable reports whether err counts as meaning that the server cannot be queried at all. Every error

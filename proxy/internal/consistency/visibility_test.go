@@ -22,6 +22,8 @@ type visibilityTest struct {
 	queries int
 	answers map[string][]string // results, keyed by the beginning of the query
 	err     error               // error that the standby returns
+
+	countsOwn bool // for each request
 }
 
 func newVisibilityTest(answers map[string][]string) *visibilityTest {
@@ -52,7 +54,7 @@ func newVisibilityTest(answers map[string][]string) *visibilityTest {
 // visible runs a check for a session that got its last response from standby at the time since.
 func (st *visibilityTest) visible(standby string, since int64) bool {
 	answer := make(chan bool, 1)
-	st.Submit(standby, VisibilityRequest{Since: since, Done: func(shows bool) { answer <- shows }})
+	st.Submit(standby, VisibilityRequest{Since: since, CountsOwn: st.countsOwn, Done: func(shows bool) { answer <- shows }})
 	return <-answer
 }
 
@@ -68,6 +70,7 @@ func TestShownByThePrimary(t *testing.T) {
 		committed      []string // those of the transactions 101, 108 and 109 that have committed on the standby
 		ending         []string // how long each has been committing on the primary, in microseconds
 		since          int64    // time of the standby's last response, relative to now
+		countsOwn      bool
 		want           bool
 	}{
 		{name: "nothing runs", xmax: "105", snapshot: "105:105:", want: true},
@@ -76,14 +79,17 @@ func TestShownByThePrimary(t *testing.T) {
 		{name: "it has ended meanwhile", xmax: "110", snapshot: "101:108:101,120", committed: []string{"101"}, want: true},
 		{name: "a commit waits", xmax: "110", snapshot: "101:108:101,120", committed: []string{"101"}, ending: []string{"5000000"}},
 		{name: "it has begun since", xmax: "110", snapshot: "101:108:101,120", committed: []string{"101"}, ending: []string{"5000000"}, since: -6 * second, want: true},
+		{name: "it was hidden", xmax: "110", snapshot: "101:108:101,120", committed: []string{"101"}, ending: []string{"5000000 own"}, want: true},
+		{name: "it was not hidden", xmax: "110", snapshot: "101:108:101,120", committed: []string{"101"}, ending: []string{"5000000 own"}, countsOwn: true},
 		{name: "an older one has not", xmax: "110", snapshot: "101:108:101,120", committed: []string{"101"}, ending: []string{"5000000", "7000000"}, since: -6 * second},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				st := newVisibilityTest(map[string][]string{
 					standbyXmaxQuery: {c.xmax}, primarySnapshotQuery: {c.snapshot}, committedQuery("101,108,109"): c.committed,
-					"SELECT coalesce": c.ending,
+					"SELECT pg_catalog.concat_ws": c.ending,
 				})
+				st.countsOwn = c.countsOwn
 				if got := st.visible("h2", monotonic.Now()+c.since); got != c.want {
 					t.Errorf("the primary shows all: %v", got)
 				}

@@ -78,6 +78,11 @@ func (d *Database) LastWriteTo(tables lb.Tables) (round uint64) {
 	return round
 }
 
+// WrittenSteadily is consistency.WriteTracker.Steady for tables for which LastWriteTo has just returned core.InFlight.
+func (d *Database) WrittenSteadily(tables lb.Tables, now int64) bool {
+	return d.cluster.writes.Steady(d.writes.Load(), tables, now)
+}
+
 // LastSeenWriteTo is LastWriteTo for the time without a primary. See consistency.WriteTracker.LastSeen.
 func (d *Database) LastSeenWriteTo(tables lb.Tables) (round uint64) {
 	return d.cluster.writes.LastSeen(d.Name, tables)
