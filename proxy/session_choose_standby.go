@@ -40,7 +40,7 @@ func (e *sessionEnv) preferred(attached string, hint lb.Target) string {
 		return ""
 	case e.redirectTarget != "":
 		return e.ifUsable(r, e.redirectTarget)
-	case e.readBackendChosen && e.readBackend == "" && cfg.Mode == lb.ModeStatement && e.cluster.Relief.Take():
+	case e.readBackendChosen && e.readBackend == "" && cfg.Mode == lb.ModeStatement && r.StandbyWeight > 0 && e.cluster.Relief.Take():
 		return e.setReadBackend(r, e.keepOrPickStandby(r, attached))
 	case e.keepsReadBackend(cfg, r) && (e.readBackend == "" || e.takesReads(e.readBackend)):
 		return e.readBackend
@@ -84,9 +84,12 @@ func (e *sessionEnv) anyStandby() string {
 	return e.keepOrPickStandby(r, "")
 }
 
-// keepOrPickStandby returns attached, the session's current standby, if it still takes reads. Otherwise it
-// picks a standby by weight. It returns "" if none is usable.
+// keepOrPickStandby returns the standby to which the session is redirected, or else attached, its current standby, if that
+// still takes reads. Otherwise it picks a standby by weight. It returns "" if none is usable.
 func (e *sessionEnv) keepOrPickStandby(r *upstream.Routing, attached string) string {
+	if e.redirectTarget != "" && e.usable(r, e.redirectTarget) {
+		return e.redirectTarget
+	}
 	if attached != "" && e.takesReads(attached) {
 		return attached
 	}

@@ -18,6 +18,7 @@ func TestReadsStayAtTheSite(t *testing.T) {
 	for _, tt := range []struct {
 		name, member, late, unweighted string
 		redirect, attached             string
+		hint                           lb.Target
 		want, wantReadOnly             string
 	}{
 		{name: "without a site", member: "other", want: "h1 h2 h3 h4", wantReadOnly: "h2 h3 h4"},
@@ -29,6 +30,7 @@ func TestReadsStayAtTheSite(t *testing.T) {
 		{name: "only the primary is near", member: "h1", late: "h2", want: "h1", wantReadOnly: "h3 h4"},
 		{name: "a standby is asked for", member: "h1", late: "h2", redirect: "standby", want: "h3 h4", wantReadOnly: "h3 h4"},
 		{name: "no weight is near", member: "h1", unweighted: "h1 h2", want: "h3 h4", wantReadOnly: "h3 h4"},
+		{name: "a named standby is hinted at", member: "h1", redirect: "h4", hint: lb.ToStandby, want: "h4", wantReadOnly: "h2"},
 		{name: "a far standby is named", member: "h1", redirect: "h4", want: "h4", wantReadOnly: "h2"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -58,7 +60,7 @@ func TestReadsStayAtTheSite(t *testing.T) {
 				session.env = newSessionEnv(session)
 				for n := range int64(4) {
 					session.env.setTime(monotonic.Now() + n*2*int64(readBackendTime))
-					reads[cmp.Or(session.env.Choose(tt.attached, lb.ToAny), "h1")] = true
+					reads[cmp.Or(session.env.Choose(tt.attached, tt.hint), "h1")] = true
 				}
 				session.env.readBackend = tt.attached
 				readOnly[session.readOnlyServer().Name] = true
