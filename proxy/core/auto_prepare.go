@@ -150,6 +150,8 @@ func (c *Core) autoStatementFor(st *statement, hash uint32, terms PrepareTerms, 
 	switch {
 	case !terms.ByKey && (terms.Proof == 0 || terms.Proof != c.exchange.batchSharing().Proof):
 		return nil
+	case slot == Standby && c.env.PrimaryAbsent(): // a second try would need the primary
+		return nil
 	case s.unnamed == st.version && st.version != 0: // the connection still has the client's statement from an earlier batch
 		return nil
 	case c.settings.currentParseKey(s) == unsettledParseKey || c.statements.isRejected(st) || !c.exchange.allowsQueued(base):

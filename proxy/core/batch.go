@@ -50,6 +50,8 @@ type batch struct {
 	// imports is true if the batch imports a snapshot of the server rareState.snapshotOn (snapshots.go). followsSnapshot is
 	// true once the session has left the other servers.
 	imports, followsSnapshot bool
+	// leavesServer is true if the batch of a read-only session needs another host than that of its busy connection.
+	leavesServer bool
 
 	// failure, if not nil, is the ErrorResponse that the client receives instead of a result, because its
 	// transaction cannot continue.

@@ -42,7 +42,7 @@ func (c *Core) routeQueued(base []byte) sendStep {
 		if c.exchange.hasUnopenedTx() && c.continueUnopened(base) {
 			return sendNothing
 		}
-		if c.input.batch.imports && !c.followSnapshot() {
+		if c.input.batch.leavesServer && !c.leaveBusyServer() || c.input.batch.imports && !c.followSnapshot() {
 			return sendLater
 		}
 		if c.input.batch.hasSetter {

@@ -43,8 +43,8 @@
 //
 // No statement runs without the transaction or the session state that such an error has kept from existing
 // (missed_context.go). The core answers a pool's housekeeping and a lone SET itself if no connection is free
-// (commands.go, deferred_settings.go). It answers only messages that no server would reject (recognize.go), and all
-// such responses come from one place (respond.go).
+// (commands.go, deferred_settings.go). It answers only well-formed messages with valid statements (recognize.go has
+// the limits of that check), and all such responses come from one place (respond.go).
 //
 // # The client's transaction
 //

@@ -31,9 +31,20 @@ func (c *Core) noteHostData(m *message, b []byte) {
 	case hosts.Named(b) || m.st != nil && hosts.Named(m.st.sqlText()):
 		m.hostData |= lb.AnyZone
 	}
-	if readOnly && c.env.LeavesServer(m.hostData, c.settings.timeZone()) {
-		c.releaseIdlePrimary()
+	if readOnly && c.env.LeavesServer(m.hostData, c.settings.timeZone()) && !c.releaseIdlePrimary() {
+		c.input.batch.leavesServer = true
 	}
+}
+
+// leaveBusyServer gives up the server of a read-only session once it has answered the earlier batches of a pipeline. It returns
+// false while the queued batch, which has yet to be routed, must wait for that.
+func (c *Core) leaveBusyServer() bool {
+	if s := c.exchange.conn(Primary); s.pending() > 0 && s.input == inputMessages && !s.unsynced && !c.input.batch.begun() {
+		return false
+	}
+	c.input.batch.leavesServer = false
+	c.releaseIdlePrimary()
+	return true
 }
 
 // hasZonedType reports whether a Parse message gives a parameter a type such as timestamptz. parse may be nil.

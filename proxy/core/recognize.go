@@ -86,7 +86,7 @@ func runsInFailedTx(v *lb.Verdict) bool {
 	case v.Statements != 1:
 		return false
 	case v.Effects&lb.EffectEnd != 0:
-		return v.TwoPhase || v.Summary == "" || validEnd.MatchString(bareSummary(v))
+		return v.Summary == "" || validEnd.MatchString(bareSummary(v))
 	}
 	return v.Effects&lb.EffectSavepoint != 0 && (v.Savepoint == lb.SavepointRollback || v.Savepoint == lb.NoSavepoint)
 }
@@ -96,7 +96,7 @@ const txMode = `(isolation level (serializable|repeatable read|read (un)?committ
 
 var (
 	validBegin = regexp.MustCompile(`^(begin( work| transaction)?|start transaction)( ` + txMode + `(,? ` + txMode + `)*)?$`)
-	validEnd   = regexp.MustCompile(`^(commit|end|rollback|abort)( work| transaction)?( and( no)? chain)?$`)
+	validEnd   = regexp.MustCompile(`^((commit|end|rollback|abort)( work| transaction)?( and( no)? chain)?|prepare transaction \?)$`)
 )
 
 // bareSummary returns lb.Verdict.Summary without the empty statements around it.

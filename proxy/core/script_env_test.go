@@ -61,6 +61,11 @@ type fakeEnv struct {
 	readOnlyStandby bool   // only the standby has default_transaction_read_only
 	snapshotOn      string // the server that has every snapshot
 
+	synchronous  bool
+	eventual     bool               // balance.consistency is eventual
+	hosts        lb.HostDifferences // of the standbys
+	leavesServer bool
+
 	untilWrite    bool
 	readsAlone    bool // DefaultsToReadCommitted
 	unopened      int  // transactions that ended unopened
@@ -95,6 +100,15 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 		e.readOnlyStandby = value == "on"
 	case "snapshot-on":
 		e.snapshotOn = value
+	case "synchronous":
+		e.synchronous = true
+	case "eventual":
+		e.eventual = true
+	case "zone-differs": // on h2
+		zones := map[string]cluster.HostItem{strings.ToLower(value): {Kind: cluster.ItemZone, Name: value}}
+		e.hosts = lb.HostDifferences{"h2": {Zones: zones}}
+	case "leaves-server":
+		e.leavesServer = value == "on"
 	case "until-write":
 		e.untilWrite = true
 	case "reads-alone":
@@ -224,14 +238,14 @@ func prove(v *lb.Verdict, sql string) *lb.Verdict {
 	return &w
 }
 
-func (*fakeEnv) Synchronous() bool { return false }
+func (e *fakeEnv) Synchronous() bool { return e.synchronous }
 
 func (e *fakeEnv) Sharing() Sharing {
-	return Sharing{Proof: e.proof, Schema: e.schema, Traits: e.traits}
+	return Sharing{Proof: e.proof, Schema: e.schema, Traits: e.traits, HostsDiffer: e.hosts != nil}
 }
-func (*fakeEnv) HostDifferences() lb.HostDifferences   { return nil }
-func (*fakeEnv) LeavesServer(lb.HostData, string) bool { return false }
-func (e *fakeEnv) HasWaiters(Slot) bool                { return e.awaited }
+func (e *fakeEnv) HostDifferences() lb.HostDifferences   { return e.hosts }
+func (e *fakeEnv) LeavesServer(lb.HostData, string) bool { return e.leavesServer }
+func (e *fakeEnv) HasWaiters(Slot) bool                  { return e.awaited }
 
 func (e *fakeEnv) SetConfig(sql []byte) ([]lb.ConfigChange, bool) {
 	return lb.SetConfig(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
@@ -302,7 +316,7 @@ func (e *fakeEnv) CheckReadOnly(sql []byte) ReadOnlyCheck {
 	return ReadOnlyUnproven
 }
 
-func (*fakeEnv) ReadsFollowWrites() bool { return true }
+func (e *fakeEnv) ReadsFollowWrites() bool { return !e.eventual }
 
 func (*fakeEnv) Yield() bool { return false }
 
@@ -312,7 +326,7 @@ func (e *fakeEnv) Samples() *cluster.Samples                  { return e.samples
 func (e *fakeEnv) Mark() uint64                               { return e.mark }
 func (e *fakeEnv) RequestSample(string, uint64)               { e.event("asks for a sample") }
 func (e *fakeEnv) MonotonicReads() bool                       { return e.confirms }
-func (e *fakeEnv) ReadsOwnWrites() bool                       { return true }
+func (e *fakeEnv) ReadsOwnWrites() bool                       { return !e.eventual }
 func (e *fakeEnv) ReadsAllWrites() bool                       { return e.allWrites }
 func (e *fakeEnv) LongPoolWait(string) bool                   { return e.longWait }
 func (e *fakeEnv) KeepsListening() bool                       { return e.listens }

@@ -55,6 +55,10 @@ import (
 //	    reads-alone        the same, and reads need no transaction on a server
 //	    constants          pool.prepare covers simple queries
 //	    by-key             pool.prepare_by_key is on
+//	    synchronous        commits wait for a standby
+//	    eventual           balance.consistency is eventual
+//	    zone-differs       a time zone that has other rules on h2
+//	    leaves-server      a read-only session's server has other host data (on or off)
 //	    volatile           the only function that writes from now on
 //	    reading            the catalog is being read
 //	    absent             there is no primary (on or off)

@@ -172,7 +172,7 @@ func (c *Core) mayImportOn(slot Slot, replaces bool) bool {
 		}
 		if v := m.verdict; v != nil {
 			ends := v.Effects&lb.EffectEnd != 0
-			if v.Asks || v.ReadWrite || ends && v.Statements > 1 || v.Effects&^(modeEffects|lb.EffectEnd|lb.EffectUnpin) != 0 {
+			if v.Asks || v.ReadWrite || v.Evaluates && !v.Read || ends && v.Statements > 1 || v.Effects&^(modeEffects|lb.EffectEnd|lb.EffectUnpin) != 0 {
 				return false
 			}
 			inTx, ended = inTx || v.Effects&lb.EffectBegin != 0, ends && m.runs()

@@ -140,7 +140,20 @@ func (pl *router) runsAny(effects lb.Effect) bool {
 // or in what follows its end.
 func (pl *router) needsSnapshot() bool {
 	r := pl.exchange.standbyTx()
-	return r.snapshot && (!r.answered || r.chained || pl.runsAny(lb.EffectEnd))
+	return r.snapshot && (!r.answered || r.chained || readsAfterEnd(pl.input.queued))
+}
+
+// readsAfterEnd reports whether the messages end a transaction, and may then read.
+func readsAfterEnd(messages []message) bool {
+	ended := false
+	for i := range messages {
+		m := &messages[i]
+		ended = ended || m.runs() && m.verdict != nil && m.verdict.Effects&lb.EffectEnd != 0
+		if _, reads := m.reads(); ended && (reads || takesSnapshot(*m)) {
+			return true
+		}
+	}
+	return false
 }
 
 // primaryOnlyTx reports whether the queued messages start a transaction that must avoid standbys.
