@@ -83,16 +83,20 @@ func (s *server) guardBind(a *autoStatement, st *statement) {
 
 // learnKey completes the name guard from the RowDescription of the column guard. types is the statement's
 // ParameterDescription. learnKey returns false if another type has the table's name, or a condition compares something other
-// than a column. It also does if a column has a user-defined type that no parameter has, because another search_path could then
-// find that type's own operator, or if a parameter may need one of failingCasts.
+// than a column. It also does if a parameter may need one of failingCasts, or if a column or parameter has a user-defined type.
+// Another search_path could find that type's own operator. And Bind converts a value, such as an enum label, before it waits for
+// the locks of a migration that changes its meaning.
 func (g *guards) learnKey(description []byte, types string) bool {
 	columns := columnsOf(description)
 	if len(columns) < 3 || columns[0].table == 0 || columns[0].typ != columns[1].typ || !allInTables(columns[2:]) {
 		return false
 	}
+	if hasType([]byte(types), func(oid uint32) bool { return oid >= firstUserOID }) {
+		return false
+	}
 	isParameter := func(typ uint32) bool { return hasType([]byte(types), func(oid uint32) bool { return oid == typ }) }
 	for _, column := range columns[2:] {
-		if from, casts := failingCasts[column.typ]; casts && isParameter(from) || column.typ >= firstUserOID && !isParameter(column.typ) {
+		if from, casts := failingCasts[column.typ]; casts && isParameter(from) || column.typ >= firstUserOID {
 			return false
 		}
 	}

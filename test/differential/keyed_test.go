@@ -38,6 +38,7 @@ var keyedReads = []struct {
 	{"SELECT state FROM keyed.item i WHERE i.id = $1 LIMIT 1", [][]string{{"2"}, {"007"}}},
 	{`SELECT "id" FROM "item" WHERE "at" = $1`, [][]string{{"2024-06-01 10:00"}, {"2024-06-01 12:00+02"}}},
 	{"SELECT id AS n FROM item WHERE weight = $1", [][]string{{"0.1"}, {"0.5"}}},
+	{"SELECT id FROM item WHERE (tenant = $1 AND id = $2)", [][]string{{"0", "1"}, {"1", "7"}}},
 	{"SELECT id FROM item WHERE (id = $1 AND state = $2 AND tenant = $3)", [][]string{{"1", "new", "0"}, {"7", "done", "1"}}},
 }
 
