@@ -465,6 +465,8 @@ func (l *replayBuffer) primaryAnswered(all bool) {
 	case !l.incomplete:
 		l.batchAnswered()
 		l.trim()
+	default: // the next batch of the pipeline has not sent a result
+		l.resultSent = false
 	}
 }
 
