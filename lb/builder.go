@@ -36,8 +36,7 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 		function:      make(map[uint32]int32), relation: make(map[uint32]int32), typ: make(map[uint32]int32),
 		operator: make(map[uint32]uint32), volatile: make(map[int32]bool), members: make(map[uint32]*object), relationObjects: make(map[uint32]*object), partitionKey: make(map[uint32]int32),
 	}
-	b.implicitCalls = b.addNode("")
-	b.anyType = b.addNode("")
+	nodes := len(objects) // an estimate, which saves most copies of the largest slice
 	for _, o := range objects {
 		switch o.kind {
 		case objectFunction:
@@ -46,12 +45,16 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 			}
 		case objectRelation:
 			b.relationObjects[o.oid] = o
+			nodes += nodesPerRelation + 1
 		default: // other kinds need no index by OID
 		}
 		for _, name := range o.transitionTables {
 			b.transitionTables[name] = true
 		}
 	}
+	b.nodes = make([]node, 0, nodes+nodes/8)
+	b.implicitCalls = b.addNode("")
+	b.anyType = b.addNode("")
 	for _, o := range objects {
 		b.declare(o)
 	}

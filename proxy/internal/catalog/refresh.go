@@ -3,6 +3,7 @@ package catalog
 import (
 	"context"
 	"errors"
+	"runtime"
 	"sync"
 	"time"
 
@@ -31,6 +32,8 @@ const (
 	maxCatalogLoads, maxChecks = 2, 4
 	// Rule 5 applies to at most maxSlowLoads loads at a time.
 	slowLoad, maxSlowLoads = time.Second, 4
+	// largeCatalog is the size in bytes above which a catalog may fill most of the heap.
+	largeCatalog = 32 << 20
 	// A check that is not urgent is tried busyAttempts times after ErrBusy, with busyPause in between.
 	busyAttempts, busyPause = 4, 50 * time.Millisecond
 )
@@ -217,7 +220,10 @@ func (r *refresh) load(ctx context.Context) {
 	cat, behind, err := r.cache.Load(within, r.database)
 	r.loading.Store(nil)
 	close(reading)
-	r.finish(ctx, cat, behind, err)
+	replaces := err == nil && cat != r.Current().Catalog
+	if r.finish(ctx, cat, behind, err); replaces && cat.Size() > largeCatalog {
+		runtime.GC() // The last collection has found two catalogs, and would let the heap grow to twice their size.
+	}
 }
 
 // finish records the result of a load, or of a check that has confirmed the catalog.
