@@ -118,6 +118,6 @@ func (all stalls) stalled(s *plan.Sender, now time.Time) bool {
 func (all stalls) replayLags(senders []plan.Sender, now time.Time) bool {
 	return slices.ContainsFunc(senders, func(s plan.Sender) bool {
 		p, known := all[s.PID]
-		return known && s.Priority > 0 && now.Sub(p.replaySince) >= guaranteeInterval
+		return known && s.Priority > 0 && s.Replay < s.Flush && now.Sub(p.replaySince) >= guaranteeInterval
 	})
 }

@@ -50,3 +50,16 @@ func TestOnlyStuckSenderOfReplacedStandbyIsEnded(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 }
+
+// TestReplayLags checks that an idle primary is not searched for waiting commits.
+func TestReplayLags(t *testing.T) {
+	now := time.Now()
+	senders := []plan.Sender{{PID: 1, Priority: 1, Flush: 5, Replay: 5}}
+	seen, later := stalls(nil).next(senders, 5, false, now), now.Add(guaranteeInterval)
+	if seen.replayLags(senders, later) {
+		t.Error("a standby that has replayed all its WAL lags")
+	}
+	if senders[0].Flush = 6; !seen.replayLags(senders, later) {
+		t.Error("a standby that does not replay its new WAL does not lag")
+	}
+}
