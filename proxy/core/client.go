@@ -139,7 +139,6 @@ func (c *Core) classifyNext(b []byte) bool {
 	}
 	c.input.batch.queriesPrepared = c.input.batch.queriesPrepared || c.statements.queriesPrepared(&m, b)
 	c.noteImport(&m, b)
-	c.sequences.noteRoleChange(&m, b)
 	c.input.queue(m)
 	c.router.addToBatch(&c.input.queued[len(c.input.queued)-1])
 	if b := &c.input.batch; b.kind == batchWrites && b.slot == None && c.beginsPlainRead() {

@@ -3,7 +3,6 @@ package core
 import (
 	"bytes"
 	"encoding/binary"
-	"slices"
 	"strings"
 	"time"
 
@@ -27,7 +26,6 @@ import (
 //     (lingersOn).
 //  5. A statement that fails may or may not have used a sequence. If the session had a cached lastval, the core asks
 //     the server as soon as the transaction is over, and the next batch waits for the answer.
-//  6. A change of the role drops the cached value, because the new role may lack the privilege to read it.
 
 const discardSequences = "DISCARD SEQUENCES"
 
@@ -48,7 +46,6 @@ type sequences struct {
 	needsConn      bool
 	queriedLastval bool  // the session has run a plain SELECT lastval()
 	afterDDL       bool  // the last statement that may have used a sequence may also have created or dropped one
-	otherRole      bool  // the role may have changed since queryLastval was last sent
 	misses         uint8 // times the session kept its connection but no sequence query followed
 }
 
@@ -160,24 +157,7 @@ func (q *sequences) fetchLastval(env Env, s *server) {
 	case !q.queriedLastval && env.HasNoLastValue(s.sequenceUser):
 		s.sequenceUser = nil
 	default:
-		q.askLastval(s)
-	}
-}
-
-func (q *sequences) askLastval(s *server) {
-	q.otherRole = false
-	s.injectQuery(queryLastval, purposeLastValue)
-}
-
-// noteRoleChange applies rule 6 to a message that has been classified. base is the client's input.
-func (q *sequences) noteRoleChange(m *message, base []byte) {
-	v := m.verdict
-	if v == nil || !m.runs() || v.Effects&settingEffects == 0 && !v.Asks {
-		return
-	}
-	if sql := m.sqlText(base); slices.Contains(v.AskedSettings, "role") ||
-		v.Effects&settingEffects != 0 && (lb.Mentions(sql, "role") || lb.Mentions(sql, "authorization")) {
-		q.last, q.before, q.otherRole = "", "", true
+		s.injectQuery(queryLastval, purposeLastValue)
 	}
 }
 
@@ -203,7 +183,7 @@ func (q *sequences) checkAfterError(s *server) bool {
 		return false
 	}
 	s.lastvalCheck = lastvalCheckSent
-	q.askLastval(s)
+	s.injectQuery(queryLastval, purposeLastValue)
 	return true
 }
 
@@ -222,7 +202,7 @@ func (s *server) lastvalIsCurrent() bool {
 // handleLastval caches the result of queryLastval.
 func (q *sequences) handleLastval(s *server, value []byte) {
 	s.sequenceUser = nil
-	if s.lastvalIsCurrent() && !q.otherRole {
+	if s.lastvalIsCurrent() {
 		q.last = string(value)
 	}
 }
