@@ -109,7 +109,7 @@ func systems(size, clients, loops int) []*system {
 		{name: pgproxyS, Mode: "session", Size: 50, Balance: "statement"},
 		{name: pgproxyP, Mode: "transaction", Size: size, Balance: "off"}, // primary only, like PgBouncer
 		{name: preparing, Mode: "transaction", Size: size, Balance: "off", Prepare: true},
-		{name: untilWrite, Mode: "transaction", Size: size, Balance: "statement", UntilWrite: true},
+		{name: untilWrite, Mode: "transaction", Size: size, Balance: "statement", UntilWrite: true, Consistency: "user"}, // a series would leave the standbys
 		{name: frameworks, Mode: "transaction", Size: size, Balance: "off", Prepare: true, Constants: true, UntilWrite: true},
 		{name: oneStandby, Mode: "transaction", Size: size, Balance: "statement", Prepare: true, UntilWrite: true, OneStandby: true},
 		{name: threeServers, Mode: "transaction", Size: size, Balance: "statement", Prepare: true, UntilWrite: true},
