@@ -333,9 +333,6 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 				continue
 			}
 			want = direct.play(ctx, step)
-			if step.sql == "SELECT lastval()" && want.code == "42501" && got[i].code == "" {
-				return 0, "" // pgproxy does not check the privilege again (pooling.md), so the transactions may differ from now on.
-			}
 			k.status, k.restarted = want.status, false
 			k.state = step.verb != leaves && (k.state || stateful.MatchString(step.sql))
 			k.anything = want.status == 'T' && (k.anything || strings.Contains(step.sql, "dynamic("))
