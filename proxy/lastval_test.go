@@ -1,11 +1,15 @@
 package proxy
 
 import (
+	"errors"
+	"fmt"
 	"testing"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
@@ -93,6 +97,33 @@ func TestLastValueIsRemembered(t *testing.T) {
 		var got int64
 		if err := a.QueryRow(t.Context(), "SELECT lastval()", mode).Scan(&got); err != nil || got != own {
 			t.Errorf("%v: lastval %d (%v), want %d", mode, got, err, own)
+		}
+	}
+}
+
+// TestLastValueNeedsThePrivilege checks that the cached value is refused under a role that may read no sequence, and only then.
+func TestLastValueNeedsThePrivilege(t *testing.T) {
+	l := newShared(t, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
+	l.exec("h1", pgtest.AppDatabase, `CREATE ROLE clerk; CREATE ROLE visitor; GRANT clerk, visitor TO app;
+		CREATE SEQUENCE s; GRANT USAGE ON s TO app, clerk`)
+	a, b := l.client(), l.client()
+	own := value(t, a, "nextval('s')")
+	awaitIdle(t, l.Server)
+	for _, mode := range []pgx.QueryExecMode{pgx.QueryExecModeSimpleProtocol, pgx.QueryExecModeCacheStatement} {
+		for _, role := range []string{"visitor", "clerk", "NONE"} {
+			if _, err := a.Exec(t.Context(), "SET ROLE "+role); err != nil {
+				t.Fatal(err)
+			}
+			value(t, b, "nextval('s')")
+			var got int64
+			err := a.QueryRow(t.Context(), "SELECT lastval()", mode).Scan(&got)
+			if role == "visitor" {
+				if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != pgerrcode.InsufficientPrivilege && e.Code != pgerrcode.ObjectNotInPrerequisiteState {
+					t.Errorf("%v: lastval as %s is %d (%v), want 42501 or 55000", mode, role, got, err)
+				}
+			} else if err != nil || fmt.Sprint(got) != own {
+				t.Errorf("%v: lastval as %s is %d (%v), want %s", mode, role, got, err, own)
+			}
 		}
 	}
 }

@@ -195,7 +195,7 @@ func (x *exchange) fillCommand(batch []command, i int) bool {
 		if c.tag = "SET"; strings.HasPrefix(summary, "reset") {
 			c.tag = "RESET"
 		}
-		mayHaveRole := setsAny(batch[:i]) || x.settings.has("role") || x.settings.has(sessionAuthorization)
+		mayHaveRole := setsAny(batch[:i]) || x.settings.hasRole()
 		c.sets = mayHaveRole || !slices.Contains(roleResets, summary)
 		return v.Effects&^settingOnly == 0 && (!x.readOnlySession.on || v.SurelyReadOnly())
 	case v.Effects&lb.EffectEnd != 0:

@@ -30,7 +30,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 		}
 	}
 	if m.lastValue && x.sequences.cached(m) {
-		m.verdict, m.replacement = constantVerdict, pgwire.AppendQuery(nil, x.sequences.constantQuery())
+		m.verdict, m.replacement = constantVerdict, pgwire.AppendQuery(nil, x.sequences.constantQuery(x.settings.hasRole()))
 	}
 	e := pendingResponse{kind: m.typ, hidden: inject, replacesFlush: m.replacesFlush}
 	if !inject {
@@ -90,7 +90,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 		}
 		p.ensureNamed(m)
 		if x.sequences.cached(m) && m.received == m.n {
-			if own := x.sequences.bindCached(p, b); own != nil {
+			if own := x.sequences.bindCached(p, b, x.settings.hasRole()); own != nil {
 				s.out.write(own)
 				cut = len(b)
 				break

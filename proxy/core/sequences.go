@@ -104,7 +104,7 @@ func (q *sequences) cached(m *message) bool {
 
 // bindCached returns a replacement for b, the Bind message of a SELECT lastval(). The replacement binds the
 // cached value to a statement that returns its parameter. It returns nil if b has parameters or is malformed.
-func (q *sequences) bindCached(p preparer, b []byte) []byte {
+func (q *sequences) bindCached(p preparer, b []byte, otherRole bool) []byte {
 	portal, rest, _ := pgwire.CString(b[pgwire.HeaderLen:])
 	_, rest, _ = pgwire.CString(rest)
 	if len(rest) < 2 {
@@ -114,7 +114,7 @@ func (q *sequences) bindCached(p preparer, b []byte) []byte {
 	if len(rest) < formats+4 || rest[formats] != 0 || rest[formats+1] != 0 { // the Bind has parameters
 		return nil
 	}
-	parse := pgwire.AppendParse(nil, "", "SELECT $1::pg_catalog.int8 AS lastval", nil)
+	parse := pgwire.AppendParse(nil, "", selectLastval("$1", otherRole), nil)
 	st := p.sharedAs(parse, constantVerdict)
 	body := append(append([]byte(nil), portal...), 0)
 	body = append(append(body, p.ensureStatement("", st)...), 0, 0, 0, 0, 1)
@@ -337,10 +337,21 @@ func (q *sequences) noteLastvalQuery(m *message) {
 	q.queriedLastval = q.queriedLastval || m.lastValue || m.st != nil && m.st.lastValue
 }
 
-// constantQuery returns a query that selects the cached lastval as a constant.
-func (q *sequences) constantQuery() string {
-	return "SELECT " + q.last + "::pg_catalog.int8 AS lastval"
+// selectLastval returns a query that selects value in place of lastval(). otherRole is true after SET ROLE.
+//
+// The server does not tell which sequence the value came from, so the query can only check that the role may read some
+// sequence. Otherwise the real function raises its error. Its result is never returned, because it may be another session's.
+func selectLastval(value string, otherRole bool) string {
+	sql := "SELECT " + value + "::pg_catalog.int8 AS lastval"
+	if otherRole {
+		sql += " WHERE EXISTS (SELECT FROM pg_catalog.pg_sequence WHERE pg_catalog.has_sequence_privilege(seqrelid, 'SELECT, USAGE'))" +
+			" OR pg_catalog.lastval() IS NOT NULL"
+	}
+	return sql
 }
+
+// constantQuery returns a query that selects the cached lastval as a constant.
+func (q *sequences) constantQuery(otherRole bool) string { return selectLastval(q.last, otherRole) }
 
 // lingering reports whether the session is keeping its connection after a write, in case the client queries a
 // sequence value.

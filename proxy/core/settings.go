@@ -226,6 +226,9 @@ func (own *settings) has(name string) bool {
 	return slices.ContainsFunc(own.entries, func(e setting) bool { return e.sets(name) })
 }
 
+// hasRole reports whether the session may have changed its role.
+func (own *settings) hasRole() bool { return own.has("role") || own.has(sessionAuthorization) }
+
 // hasValue reports whether the session has given the named setting a value that applies on every connection.
 func (own *settings) hasValue(name string) bool {
 	for i := len(own.entries) - 1; i >= 0; i-- {
