@@ -164,6 +164,12 @@ func TestObserveCluster(t *testing.T) {
 	w.exec("h3", "SELECT pg_reload_conf()")
 	w.await("h3", "compatible", func(o cluster.Observation) bool { return o.Ready && o.Incompatible == "" })
 
+	for _, level := range []string{"error", "notice"} {
+		w.exec("h1", "ALTER SYSTEM SET client_min_messages = "+level)
+		w.exec("h1", "SELECT pg_reload_conf()")
+		w.await("h1", "at the level "+level, func(o cluster.Observation) bool { return o.Ready && o.HidesWarnings == (level == "error") })
+	}
+
 	// Stop a standby cleanly and start it again.
 	check(t, w.pg.Server("h3").Stop(ctx, pgtest.StopFast))
 	w.await("h3", "dead", func(o cluster.Observation) bool { return !o.Alive && o.Failures > 1 && o.Refused })

@@ -282,6 +282,7 @@ func (p *prober) observation(a outcome) cluster.Observation {
 		o.PostmasterAt, o.ConfigVersion, o.DefaultsToReadOnly = f.startedAt, f.configVersion, f.defaultsToReadOnly
 		o.Isolation, o.NoPositions, o.LockWaiters, o.EmptySettings = f.isolation, f.noPositions, f.lockWaiters, f.emptySettings
 		o.SyncNames, o.Streaming, o.CommitWaits, o.KeepsLog = f.syncNames, f.streaming, f.commitStillWaiting, f.replicationSlots
+		o.HidesWarnings = f.settings["client_min_messages"] == "error"
 		o.Slots, o.FreeSlots = f.connectionSlots, f.connectionSlots-f.clients
 		if f.role == cluster.RolePrimary {
 			o.LSN, o.ReplayLSN, o.Run = f.insert, f.insert, f.run()

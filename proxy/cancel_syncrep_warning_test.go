@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -112,6 +113,31 @@ func TestCancelledWaitOfAQuietClient(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestCancelledWaitAfterAReload checks an open session after the server's own client_min_messages has become error.
+func TestCancelledWaitAfterAReload(t *testing.T) {
+	var quiet atomic.Bool
+	l := newWaiting(t, true, func(_ *Config, s *Server) {
+		if s != nil {
+			s.cluster.Observations = func() map[string]cluster.Observation {
+				return map[string]cluster.Observation{"h1": {Alive: true, Ready: true, Role: cluster.RolePrimary, HidesWarnings: quiet.Load()}}
+			}
+		}
+	})
+	l.change(func(s *cluster.State) { s.Guarantee = &cluster.Guarantee{} })
+	client := l.noticing(t, nil)
+	client.wantNotices("info", "notice", "warning")
+	l.exec("h1", "postgres", "ALTER SYSTEM SET client_min_messages = error")
+	l.exec("h1", "postgres", "SELECT pg_reload_conf()")
+	l.await("h1", "SELECT current_setting('client_min_messages')", "error")
+	quiet.Store(true)
+	l.cluster.UpdateRouting()
+	done := l.run(client.Conn, "INSERT INTO t VALUES (1)")
+	l.await("h1", ofClients(waitsForStandby), "1")
+	l.exec("h1", "postgres", "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE "+waitsForStandby)
+	wantCode(t, l.end(done), "08007")
+	client.wantNotices("info")
 }
 
 // TestCancelledWaitInTheExtendedProtocol checks a canceled wait for a standby with warnings suppressed, in

@@ -189,6 +189,12 @@ func (e *sessionEnv) KeepsListening() bool {
 // Synchronous reports whether pgproxy manages synchronous replication in this cluster.
 func (e *sessionEnv) Synchronous() bool { return e.cluster.State().Guarantee != nil }
 
+// PrimaryHidesWarnings implements core.Env.
+func (e *sessionEnv) PrimaryHidesWarnings() bool {
+	r := e.cluster.Routing.Load()
+	return r != nil && r.HidesWarnings
+}
+
 // ClockOff reports whether the standby's clock may differ from the primary's, that is, is not known to agree
 // with it. It returns false while the primary is unavailable or paused, so that reads can continue on the
 // standby.

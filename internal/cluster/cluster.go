@@ -144,6 +144,8 @@ type Observation struct {
 	Isolation string // the server's default_transaction_isolation; "" if unknown
 	Slots     int    // number of connections that the server allows to non-superusers; 0 if unknown
 	FreeSlots int    // unused part of Slots; negative if superusers use reserved connections
+	// HidesWarnings is true if the server's client_min_messages is error.
+	HidesWarnings bool
 	// ConfigVersion changes when the server reloads its configuration, and DefaultsToReadOnly is its
 	// default_transaction_read_only. Only the probing member knows them.
 	ConfigVersion      string

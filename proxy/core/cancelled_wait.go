@@ -38,6 +38,9 @@ var raisesMinMessages = regexp.MustCompile(minMessages + `\W+(to\W+)?(error|fata
 // nothing unless failover.synchronous is on and the client's earlier batches are complete.
 func (x *exchange) keepWarnings() {
 	s := x.server[Primary]
+	if quiet := x.env.PrimaryHidesWarnings(); quiet != s.quietDefault { // the server has reloaded its configuration
+		s.quietDefault, s.sendsWarnings = quiet, false
+	}
 	if s.sendsWarnings || !s.writable || s.clientPending > 0 || s.unsynced || !x.env.Synchronous() {
 		return
 	}

@@ -130,6 +130,8 @@ type Consistency interface {
 	MonotonicReads() bool
 	// Synchronous reports whether pgproxy makes commits wait for a standby (failover.synchronous).
 	Synchronous() bool
+	// PrimaryHidesWarnings reports whether the primary's configuration sets client_min_messages to error.
+	PrimaryHidesWarnings() bool
 	// Samples returns the latest WAL position samples, Mark returns the current sampling round, and
 	// RequestSample asks for samples until the standby has reached the round, which may be InFlight. See Sampler in package health.
 	Samples() *cluster.Samples

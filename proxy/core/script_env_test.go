@@ -240,6 +240,8 @@ func prove(v *lb.Verdict, sql string) *lb.Verdict {
 
 func (e *fakeEnv) Synchronous() bool { return e.synchronous }
 
+func (*fakeEnv) PrimaryHidesWarnings() bool { return false }
+
 func (e *fakeEnv) Sharing() Sharing {
 	return Sharing{Proof: e.proof, Schema: e.schema, Traits: e.traits, HostsDiffer: e.hosts != nil}
 }

@@ -71,8 +71,8 @@ type server struct {
 	// These fields track client_min_messages (see cancelled_wait.go). sendsWarnings is true if the setting is
 	// known to let warnings through. hidesWarnings is true if the core lowered the setting, so the client
 	// must not see the warnings. raisedToError is true if the SQL of the last batch appears to raise the
-	// setting to error or higher.
-	sendsWarnings, hidesWarnings, raisedToError bool
+	// setting to error or higher. quietDefault is the last result of Env.PrimaryHidesWarnings.
+	sendsWarnings, hidesWarnings, raisedToError, quietDefault bool
 
 	// setupPending counts the unanswered internal queries that reset the connection or apply settings to it.
 	// It is maintained only for the primary.
@@ -239,7 +239,8 @@ func (s *server) beginUse(slot Slot, a Attachment, out *Output) {
 	*s = server{
 		slot: slot, out: out, status: serverReady, backend: a.Backend, run: a.Server, pid: a.PID, writable: a.Writable, loginAppName: a.Name,
 		use: connUse{a.ID, a.Uses}, tx: pgwire.TxIdle,
-		names: s.names, shared: s.shared, uses: s.uses, settings: s.settings, custom: s.custom, sendsWarnings: s.sendsWarnings, hidesWarnings: s.hidesWarnings,
+		names: s.names, shared: s.shared, uses: s.uses, settings: s.settings, custom: s.custom,
+		sendsWarnings: s.sendsWarnings, hidesWarnings: s.hidesWarnings, quietDefault: s.quietDefault,
 		residue: s.residue, inherited: s.inherited, proof: s.proof, proven: s.proven, path: s.path, inheritsTypes: s.path != "",
 		plans:     cachedPlans{made: s.plans.made, inherited: s.plans.made, parseKey: s.plans.parseKey},
 		responses: s.responses[:0], writes: s.writes[:0], hasCheck: s.hasCheck, params: serverParams{changed: s.params.changed[:0]}, prelude: s.prelude[:0],

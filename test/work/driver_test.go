@@ -187,6 +187,7 @@ func (*env) ReadsAllWrites() bool                           { return false }
 func (*env) ReadsOwnWrites() bool                           { return false }
 func (*env) HasWaiters(core.Slot) bool                      { return false }
 func (*env) MonotonicReads() bool                           { return false }
+func (*env) PrimaryHidesWarnings() bool                     { return false }
 func (*env) Synchronous() bool                              { return false }
 func (*env) DenyOnStandby([]byte)                           {}
 func (*env) NotePrimaryOnly(*lb.Verdict)                    {}

@@ -22,6 +22,7 @@ type Routing struct {
 	StandbyWeight    int
 	PrimaryWeight    int
 	CommitsWait      bool // true if commits wait for synchronous standbys
+	HidesWarnings    bool // true if the primary's client_min_messages is error
 	// Isolation is the default_transaction_isolation of the primary and the standbys, or "" if it is unknown. If they
 	// differ, a level above READ COMMITTED takes precedence.
 	Isolation string
@@ -103,7 +104,7 @@ func (c *Cluster) UpdateRouting() time.Duration {
 		c.replaceFallback(r, state)
 	}
 	r.All, r.Hosts = slices.Clone(r.Standbys), lb.DifferingHosts(c.Observations())
-	r.Isolation = c.Observations()[state.Primary].Isolation
+	r.Isolation, r.HidesWarnings = c.Observations()[state.Primary].Isolation, c.Observations()[state.Primary].HidesWarnings
 	for _, s := range r.Standbys {
 		if r.Isolation == "" || strings.HasPrefix(r.Isolation, "read ") {
 			r.Isolation = cmp.Or(c.Observations()[s.Name].Isolation, r.Isolation)
