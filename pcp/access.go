@@ -93,10 +93,10 @@ func (s *Server) authenticate(r *http.Request) (by string, err error) {
 // authenticateTLS authenticates a TLS client by its certificate or by the token, and returns its name.
 func (s *Server) authenticateTLS(r *http.Request, state tls.ConnectionState) (string, error) {
 	if state.NegotiatedProtocol == Protocol {
-		if name := identity.Peer(state); name != "" {
-			return name, nil
+		if identity.StillTrusts(s.deps.TLS, state) {
+			return identity.Peer(state), nil
 		}
-		return "", httpErrorf(http.StatusForbidden, "the client has no certificate")
+		return "", httpErrorf(http.StatusForbidden, "the client has no certificate from the current cluster secret")
 	}
 	if !s.ShowsToken(r) {
 		return "", httpErrorf(http.StatusUnauthorized, "the token is missing or wrong")

@@ -148,6 +148,29 @@ func TestRemoteWhoIsTold(t *testing.T) {
 	}
 }
 
+// TestRemovedSecret checks that an open connection loses its access with the secret.
+func TestRemovedSecret(t *testing.T) {
+	id, err := identity.New([]byte(testSecret), "h1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := newFixture(t)
+	f.cfg.Listen, f.deps.TLS = "127.0.0.1:0", id.ServerTLS(Protocol)
+	f.start()
+	client, next := f.remote(testSecret, ""), []byte(strings.Repeat("x", 32))
+	for _, secrets := range [][][]byte{{[]byte(testSecret)}, {next, []byte(testSecret)}, {next}} {
+		use, err := id.Prepare(secrets[0], secrets[1:]...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		use()
+		trusted := string(secrets[len(secrets)-1]) == testSecret
+		if _, err := client.Nodes(t.Context()); (err == nil) != trusted {
+			t.Errorf("the secret is trusted: %t, but Nodes returns %v", trusted, err)
+		}
+	}
+}
+
 // exchange sends a raw request over a TLS connection with the given configuration, without using Client.
 func (f *fixture) exchange(config *tls.Config, header string) (string, error) {
 	f.Helper()

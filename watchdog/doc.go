@@ -44,6 +44,7 @@
 //	Run                         the files and Raft       -                  ctx ends or fail is called
 //	listener.run                the port                 connections        Run returns
 //	listener.admit              one TLS handshake        one connection     it is done, or after 5 s
+//	dropRevoked                 closing all connections  a removed secret   ctx ends
 //	serveGuest                  one join request         listener.admit     it is done, or after 30 s
 //	serve                       incoming calls           the listener       Run returns
 //	followLeader                tracking the leader      Raft               ctx ends

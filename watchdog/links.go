@@ -275,3 +275,14 @@ func (ls *links) status(own int) []cluster.MemberLink {
 	}
 	return all
 }
+
+// abort closes the connections of all links.
+func (ls *links) abort() {
+	ls.mu.Lock()
+	all := slices.Clone(ls.mu.all)
+	ls.mu.Unlock()
+	for _, k := range all {
+		k.repeatable.abort()
+		k.unrepeatable.abort()
+	}
+}

@@ -303,7 +303,24 @@ func (w *Watchdog) listen(ctx context.Context, wg *sync.WaitGroup) (*listener, e
 			w.fail(err)
 		}
 	})
+	removed := w.deps.Identity.SecretRemoved()
+	wg.Go(func() { w.dropRevoked(ctx, in, removed) })
 	return in, nil
+}
+
+// dropRevoked closes all connections whenever a secret is removed, so that a peer with only that secret loses its access.
+// The members connect again at once.
+func (w *Watchdog) dropRevoked(ctx context.Context, in *listener, removed <-chan struct{}) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-removed:
+			removed = w.deps.Identity.SecretRemoved()
+			in.open.abort()
+			w.links.abort()
+		}
+	}
 }
 
 // reopenWait is how long a restart of Raft waits for the members' port to become free.

@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"bytes"
 	"crypto/ed25519"
 	"crypto/hkdf"
 	"crypto/hmac"
@@ -14,8 +15,11 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/notify"
 )
 
 // MinSecret is the minimum length of a secret, in bytes. It only rules out short hand-typed secrets; those
@@ -51,8 +55,9 @@ var (
 
 // Identity holds the TLS credentials of one member. It is safe for concurrent use.
 type Identity struct {
-	member string
-	active atomic.Pointer[credentials]
+	member  string
+	active  atomic.Pointer[credentials]
+	removed notify.Notifier
 }
 
 // credentials holds a member's certificate and the CAs that it trusts. It is immutable.
@@ -109,8 +114,20 @@ func (i *Identity) Prepare(secret []byte, others ...[]byte) (use func(), err err
 			return nil, err
 		}
 	}
-	return func() { i.active.Store(next) }, nil
+	return func() {
+		if old := i.active.Swap(next); old != nil && slices.ContainsFunc(old.tokenKeys, next.lacks) {
+			i.removed.Notify()
+		}
+	}, nil
 }
+
+// lacks reports whether none of the secrets has the given token key.
+func (c *credentials) lacks(tokenKey []byte) bool {
+	return !slices.ContainsFunc(c.tokenKeys, func(own []byte) bool { return bytes.Equal(own, tokenKey) })
+}
+
+// SecretRemoved returns a channel that is closed when a secret next ceases to be trusted.
+func (i *Identity) SecretRemoved() <-chan struct{} { return i.removed.Next() }
 
 // Sum returns a hash of text that is keyed with the member's own secret.
 func (i *Identity) Sum(text string) []byte {
@@ -268,4 +285,16 @@ func Peer(s tls.ConnectionState) string {
 		return ""
 	}
 	return s.PeerCertificates[0].Subject.CommonName
+}
+
+// StillTrusts reports whether server, a result of ServerTLS, would accept the peer of an open connection now.
+func StillTrusts(server *tls.Config, s tls.ConnectionState) bool {
+	now, err := server.GetConfigForClient(nil)
+	if err != nil || Peer(s) == "" {
+		return false
+	}
+	_, err = s.PeerCertificates[0].Verify(x509.VerifyOptions{
+		Roots: now.ClientCAs, CurrentTime: verifyAt, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	})
+	return err == nil
 }
