@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/lb"
@@ -19,6 +20,7 @@ func TestReadsStayAtTheSite(t *testing.T) {
 		name, member, late, unweighted string
 		redirect, attached             string
 		hint                           lb.Target
+		busy                           bool // the primary is saturated
 		want, wantReadOnly             string
 	}{
 		{name: "without a site", member: "other", want: "h1 h2 h3 h4", wantReadOnly: "h2 h3 h4"},
@@ -28,6 +30,7 @@ func TestReadsStayAtTheSite(t *testing.T) {
 		{name: "one is late", member: "h3", late: "h3", want: "h4", wantReadOnly: "h4"},
 		{name: "both are late", member: "h3", late: "h3 h4", want: "h1 h2", wantReadOnly: "h2"},
 		{name: "only the primary is near", member: "h1", late: "h2", want: "h1", wantReadOnly: "h3 h4"},
+		{name: "a busy primary is near", member: "h1", late: "h2", busy: true, want: "h1", wantReadOnly: "h3 h4"},
 		{name: "a standby is asked for", member: "h1", late: "h2", redirect: "standby", want: "h3 h4", wantReadOnly: "h3 h4"},
 		{name: "no weight is near", member: "h1", unweighted: "h1 h2", want: "h3 h4", wantReadOnly: "h3 h4"},
 		{name: "a named standby is hinted at", member: "h1", redirect: "h4", hint: lb.ToStandby, want: "h4", wantReadOnly: "h2"},
@@ -55,11 +58,14 @@ func TestReadsStayAtTheSite(t *testing.T) {
 			s.cluster.UpdateRouting()
 
 			reads, readOnly := make(map[string]bool), make(map[string]bool)
-			for range 24 {
+			for i := range int64(24) {
 				session := s.newSession(t.Context(), testClient("u"))
 				session.env = newSessionEnv(session)
 				for n := range int64(4) {
 					session.env.setTime(monotonic.Now() + n*2*int64(readBackendTime))
+					if tt.busy {
+						s.cluster.Relief.Note(uint64(4*i+n+1), time.Second, time.Microsecond)
+					}
 					reads[cmp.Or(session.env.Choose(tt.attached, tt.hint), "h1")] = true
 				}
 				session.env.readBackend = tt.attached
