@@ -86,6 +86,8 @@ func (r *result) add(e event) {
 		}
 	case "attr":
 		if e.Key == late.Attribute {
+			// The retry of a test includes its subtests, which may depend on each other.
+			r.late = slices.DeleteFunc(r.late, func(t lateTest) bool { return t.pkg == e.Package && strings.HasPrefix(t.name, e.Test+"/") })
 			r.late = append(r.late, lateTest{e.Package, e.Test, e.Value})
 		}
 	case "fail":

@@ -27,6 +27,7 @@ func TestSecondTry(t *testing.T) {
 			"the log of the first try", "ok  \t", "skipped (a reason): tried.TestSkipped\n", again + "tried.TestOnce\n", again + "tried.TestParent/a_(b)_c/d\n",
 			"passed at the second try:\n  tried.TestOnce: not within 1s: all is up\n  tried.TestParent/a_(b)_c/d: not",
 		}},
+		{run: "TestSteps", ok: true, want: []string{again + "tried.TestSteps\n"}, not: again + "tried.TestSteps/"},
 		{run: "TestOnce", oneTry: "1", want: []string{"--- FAIL: TestOnce", "not within 1s"}, not: again},
 		{run: "TestTwice", want: []string{again, "--- FAIL: TestTwice", "FAIL\t"}},
 		{run: "TestOnce|TestWrong", want: []string{"late: tried.TestOnce: ", "a row is lost"}, not: again},

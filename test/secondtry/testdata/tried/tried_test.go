@@ -29,6 +29,17 @@ func TestParent(t *testing.T) {
 	t.Run("sibling", func(*testing.T) {})
 }
 
+func TestSteps(t *testing.T) {
+	prepared := false
+	t.Run("first", func(*testing.T) { prepared = true })
+	t.Run("second", func(t *testing.T) {
+		if once(t); !prepared {
+			t.Error("the first step has not run")
+		}
+	})
+	once(t)
+}
+
 func TestLateAndWrong(t *testing.T) {
 	t.Cleanup(func() { t.Error("a row is lost") })
 	once(t)
