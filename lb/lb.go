@@ -156,6 +156,8 @@ type Verdict struct {
 	// AsksLater is true if the list in AskedSettings may be incomplete until the catalog has been reloaded.
 	// This package never sets it. The caller does, on a copy of the verdict.
 	AsksLater bool
+	// AwaitsCatalog is true if AsksLater holds however many loads of the catalog fail. Only the caller sets it.
+	AwaitsCatalog bool
 	// Precaution is true if Asks and AsksLater are set only because a schema change could have gone unnoticed.
 	// Like AsksLater, only the caller sets it.
 	Precaution bool

@@ -7,10 +7,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/lb"
@@ -184,4 +186,54 @@ func TestStateBeforeTheCatalog(t *testing.T) {
 		run(t, conn, insert)
 		awaitRelease(t)
 	})
+}
+
+// TestStateWhileLoadsFail checks that a session in session mode takes a setting that a default has changed to the standby,
+// however many loads of the catalog have failed in between.
+func TestStateWhileLoadsFail(t *testing.T) {
+	var fails atomic.Bool
+	l := newLeased(t, 1, func(cfg *Config, s *Server) {
+		cfg.Pool.Mode, cfg.Balance.Consistency = pool.Session, lb.ConsistencyEventual
+		if s == nil {
+			return
+		}
+		s.cluster.Observations = func() map[string]cluster.Observation {
+			return map[string]cluster.Observation{
+				"h1": {Alive: true, Ready: true, Role: cluster.RolePrimary}, "h2": {Alive: true, Ready: true, Role: cluster.RoleStandby},
+			}
+		}
+		s.cluster.Catalogs.Load = func(ctx context.Context, database string) (*lb.Catalog, bool, error) {
+			if fails.Load() {
+				return nil, false, errors.New("no catalog")
+			}
+			return s.cluster.Connector.Catalog(ctx, database)
+		}
+	})
+	l.exec("h1", pgtest.AppDatabase, "SET ROLE app; CREATE TABLE marked (n int, v text DEFAULT set_config('app.tenant', 'seven', false))")
+	conn, entry := l.client(), l.cluster.Database(pgtest.AppDatabase).Catalog
+	attempt := func(n uint64) {
+		for until := entry.Attempts() + n; entry.Attempts() < until; {
+			entry.AwaitLoad(t.Context())
+		}
+	}
+	fails.Store(true)
+	attempt(1) // an earlier load has ended
+	entry.Replace(nil, catalog.TrustNewSettings)
+	attempt(2)
+	if _, err := conn.Exec(t.Context(), "INSERT INTO marked VALUES (1)"); err != nil {
+		t.Fatal(err)
+	}
+	attempt(3)
+	fails.Store(false)
+	attempt(2)
+	var setting string
+	await.Until(t, "a read runs on the standby", func(ctx context.Context) error {
+		var onStandby bool
+		err := conn.QueryRow(ctx, "/* pgproxy: standby */ SELECT pg_is_in_recovery(), coalesce(current_setting('app.tenant', true), '')",
+			pgx.QueryExecModeSimpleProtocol).Scan(&onStandby, &setting)
+		return errors.Join(err, await.Equal(onStandby, true))
+	})
+	if setting != "seven" {
+		t.Errorf("app.tenant is %q on the standby, want seven", setting)
+	}
 }

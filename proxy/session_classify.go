@@ -30,6 +30,9 @@ func (e *sessionEnv) StaysOnStandby() bool {
 	return machine != nil && machine.StaysOnStandby()
 }
 
+// InSessionMode implements upstream.Reader.
+func (e *sessionEnv) InSessionMode() bool { return !e.session.client.transactionMode }
+
 // Sharing returns the current schema version of the session's database, and whether its catalog is known to
 // be up to date.
 func (e *sessionEnv) Sharing() core.Sharing { return e.database.Sharing(e) }

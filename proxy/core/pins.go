@@ -280,7 +280,7 @@ func (own *settings) recheckUnclassified(primary *server) {
 		onlyPrecaution := own.onlyPrecaution // scheduleStateQuery clears the field
 		var found pin
 		switch {
-		case v.Unknown && (v.Effects&lb.EffectMayChangeState != 0 || v.AsksLater) && !read:
+		case v.Unknown && (v.Effects&lb.EffectMayChangeState != 0 || v.AsksLater) && (!read || v.AwaitsCatalog):
 			own.unclassified = own.unclassified[i:]
 			return
 		case v.Effects&lb.EffectMayChangeState != 0 && !v.Unknown:

@@ -461,15 +461,25 @@ func (d *Entry) forget() {
 // RecheckAfterLoad requests a load of the catalog, and arranges for s.Recheck to be called after that
 // attempt.
 func (d *Entry) RecheckAfterLoad(s Waiter) {
+	d.addWaiter(s)
+	d.hurry.Set()
+	d.RequestLoad()
+	d.loadAwaited.Set()
+}
+
+// RecheckUnhurried is like RecheckAfterLoad, but the load keeps its usual interval.
+func (d *Entry) RecheckUnhurried(s Waiter) {
+	d.addWaiter(s)
+	d.RequestLoad()
+}
+
+func (d *Entry) addWaiter(s Waiter) {
 	d.mu.Lock()
+	defer d.mu.Unlock()
 	if d.mu.waiters == nil {
 		d.mu.waiters = make(map[Waiter]struct{})
 	}
 	d.mu.waiters[s] = struct{}{}
-	d.mu.Unlock()
-	d.hurry.Set()
-	d.RequestLoad()
-	d.loadAwaited.Set()
 }
 
 // recheckWaiters wakes the sessions that were waiting for an attempt to load the catalog. An idle session has

@@ -240,7 +240,7 @@ func (r *refresh) finish(ctx context.Context, cat *lb.Catalog, behind bool, err 
 	case ctx.Err() == nil:
 		d.failures++
 		if d.failures&(d.failures-1) == 0 { // log only failures 1, 2, 4, 8, ...
-			d.cache.log.Warn("cannot load the catalog; reads in this database go to the primary, and session state that triggers or defaults create can be lost",
+			d.cache.log.Warn("cannot load the catalog; reads in this database go to the primary, and in transaction mode, session state that triggers or defaults create can be lost",
 				"database", d.database, "failures", d.failures, "error", err)
 		}
 	}

@@ -18,6 +18,8 @@ type Reader interface {
 	DefaultIsolation() string
 	// StaysOnStandby reports whether the session has a transaction that would fail if it had to leave its standby.
 	StaysOnStandby() bool
+	// InSessionMode reports whether the session keeps its server connection in any case.
+	InSessionMode() bool
 }
 
 // Classify analyzes a query string to decide where it may run and what state it leaves. It makes the
@@ -28,11 +30,16 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 	classifier := d.cluster.Settings().Classifier
 	v := classifier.Classify(known.Catalog, settings, sql, scratch)
 	switch {
-	case known.Catalog == nil && (v.Unknown || len(v.Executes) > 0) && !d.Catalog.Failing():
+	case known.Catalog == nil && (v.Unknown || len(v.Executes) > 0) && (!d.Catalog.Failing() || by.InSessionMode()):
 		// Any table or view may run code that changes the session. Only the catalog can tell what to ask the server for.
-		d.Catalog.RecheckAfterLoad(by)
+		// If its loads keep failing, sessions in transaction mode do not wait, because they would exhaust the pool.
 		w := *v
-		w.Unknown, w.Asks, w.AsksLater = true, true, true
+		w.Unknown, w.Asks, w.AsksLater, w.AwaitsCatalog = true, true, true, by.InSessionMode()
+		if d.Catalog.Failing() {
+			d.Catalog.RecheckUnhurried(by)
+		} else {
+			d.Catalog.RecheckAfterLoad(by)
+		}
 		return &w
 	case v.Unknown:
 		if known.Trust != catalog.TrustProven { // the statement may call a function that was just created
