@@ -169,6 +169,17 @@ func TestRemovedSecret(t *testing.T) {
 			t.Errorf("the secret is trusted: %t, but Nodes returns %v", trusted, err)
 		}
 	}
+
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	remove, err := id.Prepare([]byte(testSecret))
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = f.remote(string(next), "").WatchNodes(ctx, func([]Node) error { remove(); return nil })
+	if err == nil || !strings.Contains(err.Error(), "current cluster secret") {
+		t.Errorf("WatchNodes returns %v, want a refusal of the removed secret", err)
+	}
 }
 
 // exchange sends a raw request over a TLS connection with the given configuration, without using Client.

@@ -272,10 +272,7 @@ func serverTLS(members *tls.Config, token, member string) (*tls.Config, error) {
 		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			for _, p := range hello.SupportedProtos {
 				if p == Protocol && members != nil {
-					if members.GetConfigForClient != nil {
-						return members.GetConfigForClient(hello)
-					}
-					return members, nil
+					return members.GetConfigForClient(hello)
 				}
 			}
 			if byToken != nil {

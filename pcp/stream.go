@@ -20,13 +20,19 @@ const (
 )
 
 // follow calls check immediately, after each change of the cluster state, and every followInterval, until
-// check returns true or an error. It sends keepalive lines meanwhile.
+// check returns true or an error. It sends keepalive lines meanwhile. A stream that only watches also ends when its
+// client's secret or token is replaced.
 func (s *Server) follow(ctx context.Context, r *request, check func(*cluster.State) (over bool, err error)) error {
 	tick := time.NewTicker(followInterval)
 	defer tick.Stop()
 	last := time.Now()
 	for {
 		changed := s.deps.Cluster.Changed()
+		if p, _ := r.Context().Value(peerKey{}).(peer); p.tls != nil && r.Method == http.MethodGet { // such a stream has no end
+			if _, err := s.authenticateTLS(r.Request, p.tls.ConnectionState()); err != nil {
+				return err
+			}
+		}
 		if over, err := check(s.deps.Cluster.State()); over || err != nil {
 			return err
 		}

@@ -40,7 +40,7 @@ func (s *site) rotateSecret() {
 	h1.run("pgproxy nodes --host localhost --secret-file old.secret")
 	for step := 2; step <= 4; step++ {
 		s.everywhere(p.step(step))
-		// Open connections outlast a rotation, so only a restart shows that the members still accept each other.
+		// Open connections outlast steps 2 and 3, so only a restart shows that the members still accept each other.
 		s.hosts["h3"].run("systemctl restart pgproxy")
 		s.awaitProtected()
 	}
