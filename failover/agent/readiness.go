@@ -22,10 +22,12 @@ func (a *Agent) newCheck() *check.Keeper {
 		Server: a.server, Log: a.log,
 		Peers: check.Peers{Address: a.addressOf, Connect: a.connectWith, Libpq: a.logInWithLibpq, Identify: Identify, Compare: a.compareServers},
 		State: d.State, Observations: d.Observations, Shared: d.Shared, Login: d.Login, Roles: a.roles,
-		Local:       func() *cluster.Local { return &a.local.Load().Local },
-		Postmaster:  func() int { return int(a.postmasterPID.Load()) },
-		Synchronous: func() bool { return d.Bounds().Synchronous || d.Bounds().AutoSynchronous },
-		IsOwnName:   a.isOwnName, OwnsSyncNames: a.synchronous.OwnsNames, WalkConfiguration: walkConfiguration,
+		Local:      func() *cluster.Local { return &a.local.Load().Local },
+		Postmaster: func() int { return int(a.postmasterPID.Load()) },
+		Synchronous: func() bool {
+			return d.Bounds().Synchronous || d.Bounds().AutoSynchronous && d.State != nil && d.State().AutoSyncApplies()
+		},
+		IsOwnName: a.isOwnName, OwnsSyncNames: a.synchronous.OwnsNames, WalkConfiguration: walkConfiguration,
 		Host: a.hostDefects, CheckPassfile: a.checkPassfile, CanRebuild: a.checkReplaceable, CanRewind: a.checkUserFiles, Leftovers: a.leftovers,
 		Member: func(ctx context.Context) []cluster.Defect {
 			if a.checkMember == nil {

@@ -33,7 +33,7 @@ type Deps struct {
 	Local       func() *cluster.Local // returns the result of the last inspection
 	Postmaster  func() int            // returns its process ID, or 0
 	Roles       func() (replication, monitor readiness.Role)
-	Synchronous func() bool // reports whether failover.synchronous is not off
+	Synchronous func() bool // reports whether failover.synchronous applies
 
 	IsOwnName     func(standby string) bool // reports whether a name in synchronous_standby_names means this server
 	OwnsSyncNames func() bool               // reports whether pgproxy manages that setting
