@@ -40,7 +40,16 @@ type hostData struct {
 }
 
 // CompareHosts makes the Monitor read the servers' time zones at the given interval. It must be called before Run.
-func (m *Monitor) CompareHosts(interval time.Duration) { m.zonesInterval = interval }
+func (m *Monitor) CompareHosts(interval time.Duration, readings ZoneReadings) {
+	m.zonesInterval, m.zoneReadings = interval, readings
+}
+
+// ZoneReadings limits the simultaneous readings of the Monitors that share it. Each reading needs about 1 MB, and a
+// process with many clusters would otherwise read all its servers at once when it starts.
+type ZoneReadings chan struct{}
+
+// NewZoneReadings returns a limit that does not delay the servers of one usual cluster.
+func NewZoneReadings() ZoneReadings { return make(ZoneReadings, 6) }
 
 // NoteHost records what other members have found out about a backend's host. dictionaries replaces the previous value
 // unless it is nil. leaderDigest is the backend's entry in another member's cluster.Report.Zones, or "".
@@ -117,7 +126,13 @@ func (m *Monitor) watchZones(ctx context.Context, p *prober) {
 			return
 		case other = <-p.zonesWanted:
 		}
+		select {
+		case <-ctx.Done():
+			return
+		case m.zoneReadings <- struct{}{}:
+		}
 		zones, err := readZones(ctx, m.conn, p.target.Name, time.Now(), other)
+		<-m.zoneReadings
 		if err != nil && ctx.Err() == nil {
 			p.log.Warn("cannot compare the server's time zones with those of the other servers", "err", err)
 		}

@@ -44,7 +44,7 @@ func TestDifferingSettings(t *testing.T) {
 func TestHostDifference(t *testing.T) {
 	type rules = map[zoneKey]zoneRule
 	host := func(digest string, items rules, files cluster.Values) *hostData {
-		return &hostData{zones: &zoneRules{digest: digest, items: items, inUse: map[string]bool{"us/eastern": true}}, dictionaries: files}
+		return &hostData{zones: &zoneRules{digest: digest, items: packZones(items), inUse: map[string]bool{"us/eastern": true}}, dictionaries: files}
 	}
 	eastern, lima, ist := zoneKey{cluster.ItemZone, "US/Eastern"}, zoneKey{cluster.ItemZone, "America/Lima"}, zoneKey{cluster.ItemAbbreviation, "IST"}
 	primary := host("p", rules{eastern: {"a", "b"}, lima: {"c", ""}, ist: {"7200", ""}}, cluster.Values{"english.stop": "1", "own.syn": "2"})
@@ -98,7 +98,7 @@ func TestNewYear(t *testing.T) {
 		{&standby, 2028, "c", true},
 		{&primary, 2028, "c", false},
 	} {
-		c.host.setZones(&zoneRules{year: c.year, digest: c.checksum, items: map[zoneKey]zoneRule{{cluster.ItemZone, "Japan"}: {coarse: c.checksum}}})
+		c.host.setZones(&zoneRules{year: c.year, digest: c.checksum, items: packZones(map[zoneKey]zoneRule{{cluster.ItemZone, "Japan"}: {coarse: c.checksum}})})
 		if d := hostDifference(&standby, &primary); (d != nil) != c.differs {
 			t.Errorf("after reading %d, the difference is %+v, want one: %t", i, d, c.differs)
 		}
@@ -130,7 +130,7 @@ func TestZonesDue(t *testing.T) {
 
 // TestComparison compares real servers as a monitor role without any privilege.
 func TestComparison(t *testing.T) {
-	w := newWorld(t, 1, func(m *Monitor) { m.CompareHosts(time.Hour) })
+	w := newWorld(t, 1, func(m *Monitor) { m.CompareHosts(time.Hour, NewZoneReadings()) })
 	w.exec("h1", "REVOKE pg_monitor FROM "+pgtest.MonitorUser+"; REVOKE SELECT ON pg_settings FROM PUBLIC")
 	set := func(server string, settings ...string) {
 		// Only a session that has loaded a library can write its settings.
@@ -191,8 +191,8 @@ func TestComparison(t *testing.T) {
 	w.Monitor.mu.Lock()
 	zones := w.Monitor.mu.lastProbes[0].host.zones
 	w.Monitor.mu.Unlock()
-	sum := func(name string) string { return zones.items[zoneKey{cluster.ItemZone, name}].coarse }
+	sum := func(name string) string { return zones.items.unpack()[zoneKey{cluster.ItemZone, name}].coarse }
 	if sum("America/Mexico_City") == sum("America/Costa_Rica") || sum("Europe/Prague") != sum("Europe/Bratislava") || zones.noAbbreviations {
-		t.Errorf("the checksums are %v, want other ones for Mexico City and Costa Rica, the same for Prague and Bratislava, and abbreviations", zones.items)
+		t.Errorf("the checksums are %v, want other ones for Mexico City and Costa Rica, the same for Prague and Bratislava, and abbreviations", zones.items.unpack())
 	}
 }

@@ -53,6 +53,7 @@ type Monitor struct {
 	losesPackets func() (backends []string)
 	// zonesInterval is 0 unless CompareHosts was called.
 	zonesInterval time.Duration
+	zoneReadings  ZoneReadings
 
 	observations atomic.Pointer[map[string]cluster.Observation]
 

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unique"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -22,7 +23,7 @@ import (
 
 // zoneRules describes the time zones of one server. It is immutable.
 type zoneRules struct {
-	items  map[zoneKey]zoneRule
+	items  zoneTable
 	inUse  map[string]bool // the zones of the server, its databases and its roles, in lower case
 	digest string          // checksum of items
 	year   int             // see newZoneSamples; the checksums of two years are not comparable
@@ -42,6 +43,31 @@ type zoneKey struct {
 
 // zoneRule holds the checksums of a zone, or the offset of an abbreviation. fine is "" unless the zone is in use.
 type zoneRule struct{ coarse, fine string }
+
+// zoneTable holds the rules of all zones as interned text. Most servers have the same, and a map would take 100 kB for each.
+type zoneTable struct{ text unique.Handle[string] }
+
+func packZones(items map[zoneKey]zoneRule) zoneTable {
+	lines := make([]string, 0, len(items))
+	for key, rule := range items {
+		lines = append(lines, string(key.kind)+"\t"+key.name+"\t"+rule.coarse+"\t"+rule.fine+"\n")
+	}
+	slices.Sort(lines)
+	return zoneTable{unique.Make(strings.Join(lines, ""))}
+}
+
+func (t zoneTable) unpack() map[zoneKey]zoneRule {
+	items := make(map[zoneKey]zoneRule)
+	if t == (zoneTable{}) {
+		return items
+	}
+	for line := range strings.Lines(t.text.Value()) {
+		if f := strings.Split(strings.TrimSuffix(line, "\n"), "\t"); len(f) == 4 {
+			items[zoneKey{cluster.HostItemKind(f[0]), f[1]}] = zoneRule{f[2], f[3]}
+		}
+	}
+	return items
+}
 
 const (
 	// zonesPerQuery keeps each query shorter than a usual log_min_duration_statement. The fine samples get a query per zone.
@@ -109,21 +135,22 @@ func readZones(ctx context.Context, conn ConnConfig, backend string, now time.Ti
 		return nil, err
 	}
 	defer pgprobe.Disconnect(pg)
-	z := &zoneRules{items: make(map[zoneKey]zoneRule), inUse: make(map[string]bool), year: now.UTC().Year()}
-	names, err := z.readNames(ctx, pg, other)
+	z, items := &zoneRules{inUse: make(map[string]bool), year: now.UTC().Year()}, make(map[zoneKey]zoneRule)
+	names, err := z.readNames(ctx, pg, other, items)
 	if err == nil {
-		err = z.readRules(ctx, pg, names)
+		err = z.readRules(ctx, pg, names, items)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the time zones: %w", err)
 	}
-	sum := sha256.Sum256(fmt.Append(nil, z.items, z.inUse, z.tried)) // fmt sorts the keys
+	z.items = packZones(items)
+	sum := sha256.Sum256(fmt.Append(nil, z.items.text.Value(), z.inUse, z.tried)) // fmt sorts the keys
 	z.digest = fmt.Sprintf("%x", sum[:8])
 	return z, nil
 }
 
-// readNames reads the abbreviations and the zones that are in use, and returns the names of the server's zones.
-func (z *zoneRules) readNames(ctx context.Context, pg *pgconn.PgConn, other *zoneRules) (names []string, err error) {
+// readNames adds the abbreviations to items, reads the zones that are in use, and returns the names of the server's zones.
+func (z *zoneRules) readNames(ctx context.Context, pg *pgconn.PgConn, other *zoneRules, items map[zoneKey]zoneRule) (names []string, err error) {
 	mayTrap := false
 	words := func(sql string) (all []string) {
 		if err == nil {
@@ -146,7 +173,7 @@ func (z *zoneRules) readNames(ctx context.Context, pg *pgconn.PgConn, other *zon
 	abbreviations := list(abbreviationsSQL)
 	for _, entry := range abbreviations {
 		name, offset, _ := strings.Cut(entry, "=")
-		z.items[zoneKey{cluster.ItemAbbreviation, name}] = zoneRule{coarse: offset}
+		items[zoneKey{cluster.ItemAbbreviation, name}] = zoneRule{coarse: offset}
 	}
 	z.noAbbreviations = len(abbreviations) == 0
 	if names = list(zoneNamesSQL); len(names) > 0 || !mayTrap {
@@ -158,7 +185,7 @@ func (z *zoneRules) readNames(ctx context.Context, pg *pgconn.PgConn, other *zon
 			z.tried[name] = true
 		}
 	}
-	for key := range cmp.Or(other, new(zoneRules)).items {
+	for key := range cmp.Or(other, new(zoneRules)).items.unpack() {
 		if key.kind == cluster.ItemZone {
 			z.tried[strings.ToLower(key.name)] = true
 		}
@@ -185,8 +212,8 @@ func isAlias(name string) bool {
 	return strings.HasPrefix(name, "posix") || name == "localtime" || name == "Factory"
 }
 
-// readRules reads the checksums of the named zones.
-func (z *zoneRules) readRules(ctx context.Context, pg *pgconn.PgConn, names []string) (err error) {
+// readRules adds the checksums of the named zones to items.
+func (z *zoneRules) readRules(ctx context.Context, pg *pgconn.PgConn, names []string, items map[zoneKey]zoneRule) (err error) {
 	samples := newZoneSamples(z.year)
 	all := slices.DeleteFunc(names, func(name string) bool { return !z.knows(zoneKey{cluster.ItemZone, name}) })
 	inUse := slices.DeleteFunc(slices.Clone(all), func(name string) bool { return !z.inUse[strings.ToLower(name)] })
@@ -194,7 +221,7 @@ func (z *zoneRules) readRules(ctx context.Context, pg *pgconn.PgConn, names []st
 		if err == nil {
 			err = eachRow(ctx, pg, samples.checksumsSQL(samples.coarse, zones), func(r *row) {
 				key := zoneKey{cluster.ItemZone, r.text()}
-				z.items[key] = zoneRule{coarse: r.text()}
+				items[key] = zoneRule{coarse: r.text()}
 			})
 		}
 	}
@@ -202,7 +229,7 @@ func (z *zoneRules) readRules(ctx context.Context, pg *pgconn.PgConn, names []st
 		if err == nil {
 			err = eachRow(ctx, pg, samples.checksumsSQL(samples.fine, zone), func(r *row) {
 				key := zoneKey{cluster.ItemZone, r.text()}
-				z.items[key] = zoneRule{coarse: z.items[key].coarse, fine: r.text()}
+				items[key] = zoneRule{coarse: items[key].coarse, fine: r.text()}
 			})
 		}
 	}
@@ -229,12 +256,13 @@ func differingZones(standby, primary *zoneRules) map[string]cluster.HostItem {
 	if standby == nil || primary == nil || standby.digest == primary.digest {
 		return nil
 	}
-	both := maps.Clone(primary.items)
-	maps.Copy(both, standby.items)
+	ofStandby, ofPrimary := standby.items.unpack(), primary.items.unpack()
+	both := maps.Clone(ofPrimary)
+	maps.Copy(both, ofStandby)
 	found := make(map[string]cluster.HostItem)
 	for key := range both {
-		own, onStandby := standby.items[key]
-		theirs, onPrimary := primary.items[key]
+		own, onStandby := ofStandby[key]
+		theirs, onPrimary := ofPrimary[key]
 		name, zone := strings.ToLower(key.name), key.kind == cluster.ItemZone
 		same := own.coarse == theirs.coarse && (own.fine == theirs.fine || own.fine == "" || theirs.fine == "")
 		if _, taken := found[name]; same || !standby.knows(key) || !primary.knows(key) || taken && !zone {

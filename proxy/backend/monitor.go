@@ -84,7 +84,10 @@ func (conn *MonitorConn) Close() { closeAll(conn) }
 func newMonitor(to *Connector) *monitor {
 	return &monitor{
 		connector: to, slots: make(chan struct{}, MaxAuthQueries),
-		defaults: sync.OnceValues(func() (*pgx.ConnConfig, error) { return pgx.ParseConfig("sslmode=disable") }),
+		defaults: sync.OnceValues(func() (*pgx.ConnConfig, error) {
+			// pgx allocates both caches in full for each connection, which takes 55 kB by default.
+			return pgx.ParseConfig("sslmode=disable statement_cache_capacity=32 description_cache_capacity=1")
+		}),
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/failover/drbd"
+	"github.com/pgproxy/pgproxy/health"
 	"github.com/pgproxy/pgproxy/internal/host/certfile"
 	"github.com/pgproxy/pgproxy/internal/host/secretfile"
 	"github.com/pgproxy/pgproxy/internal/joining/identity"
@@ -75,23 +76,24 @@ type member struct {
 
 	logQueue *logqueue.Queue // destination of log; Run sets it
 
-	main        *stack        // the cluster of the top-level sections; the agent and the virtual IPs belong to it
-	clusters    clusterSet    // the other clusters
-	proxyServer *proxy.Server // exists even on a witness
-	server      *proxy.Server // same as proxyServer, or nil on a witness, which has no clients
-	agent       *agent.Agent  // nil if the configuration has no agent section
-	block       *blockKeeper  // nil if there is no agent
-	keeper      *drbd.Keeper  // nil unless the server uses a DRBD disk
-	reach       *outcome.Reach
-	cut         *outcome.Cut // nil on a witness
-	addresses   *vip.Group
-	pgpool      *pgpool.Server     // nil unless pcp.pgpool.listen is set
-	status      *statusServer      // nil unless metrics.listen is set
-	reloader    *reloader          // nil if the member has no configuration file
-	shared      *sharing           // nil if the member has no configuration file
-	secrets     secrets            // active secrets; after startup, only the reloader uses them
-	identity    *identity.Identity // nil without a watchdog section
-	issuer      issuer
+	main         *stack        // the cluster of the top-level sections; the agent and the virtual IPs belong to it
+	clusters     clusterSet    // the other clusters
+	proxyServer  *proxy.Server // exists even on a witness
+	server       *proxy.Server // same as proxyServer, or nil on a witness, which has no clients
+	agent        *agent.Agent  // nil if the configuration has no agent section
+	block        *blockKeeper  // nil if there is no agent
+	keeper       *drbd.Keeper  // nil unless the server uses a DRBD disk
+	reach        *outcome.Reach
+	cut          *outcome.Cut // nil on a witness
+	addresses    *vip.Group
+	pgpool       *pgpool.Server     // nil unless pcp.pgpool.listen is set
+	status       *statusServer      // nil unless metrics.listen is set
+	reloader     *reloader          // nil if the member has no configuration file
+	shared       *sharing           // nil if the member has no configuration file
+	secrets      secrets            // active secrets; after startup, only the reloader uses them
+	identity     *identity.Identity // nil without a watchdog section
+	zoneReadings health.ZoneReadings
+	issuer       issuer
 
 	draining               sync.Mutex // held from the start of a drain of sessions until their address has moved
 	leaving                atomic.Bool
@@ -191,6 +193,7 @@ func (m *member) newMain() (err error) {
 		}
 		deps.identity = m.identity
 	}
+	m.zoneReadings = health.NewZoneReadings()
 	if m.main, err = newStack(m, newActiveConfig(m.cfg), deps); err != nil {
 		return err
 	}

@@ -286,7 +286,7 @@ func (s *stack) newMonitor() (*health.Monitor, error) {
 		return nil, err
 	}
 	monitor.SetCluster(s.watchdog)
-	monitor.CompareHosts(health.ZonesInterval)
+	monitor.CompareHosts(health.ZonesInterval, s.member.zoneReadings)
 	monitor.WatchPackets(func() (backends []string) {
 		links := cluster.Report{MemberLinks: s.watchdog.Links()}
 		for _, b := range s.watchdog.State().Backends {
