@@ -19,7 +19,7 @@ func TestOtherStopWords(t *testing.T) {
 	h2.run(h1.invitation())
 	const (
 		file   = "/usr/share/postgresql/15/tsearch_data/english.stop"
-		read   = `psql -XAt -h 127.0.0.1 -p 9999 -U app app -c "/* pgproxy: standby */ SELECT pg_is_in_recovery()`
+		read   = "PGPASSWORD=" + password + ` psql -XAt -h 127.0.0.1 -p 9999 -U app app -c "/* pgproxy: standby */ SELECT pg_is_in_recovery()`
 		plain  = read + `"`
 		search = read + `, to_tsvector('english', 'the cat')"`
 	)
